@@ -3,7 +3,8 @@
 NVIDIA GPUs are read through NVML, and AMD GPUs from sysfs, which lists no processes. MIG instances report nothing.
 
 Memory is unreleased if the driver lists it for a process that has ended, or if a GPU on which nothing computes uses
-more memory than it did before its last job.
+more memory than it did before its last job. A GPU without a job is occupied if much of its memory belongs to no listed
+process, because in a container the driver may list only that container's processes.
 """
 
 import contextlib
@@ -32,8 +33,10 @@ MAX_DESKTOP_BYTES = 1 << 30
 """A process that also draws and holds less memory than this is part of a desktop, such as a browser."""
 _SERVERS = re.compile(r"X|Xorg|Xwayland|Xvnc|gnome-shell|gnome-remote-de|kwin_\w+|nvidia-cuda-mps")
 """Display servers, and the MPS server, which works for jobs. The kernel cuts names to 15 characters."""
-MAX_IDLE_GROWTH_BYTES = 256 << 20
-"""The memory of a GPU without processes may grow by this much, as it does when a display is attached."""
+MIN_UNRELEASED_MIB = 1024
+"""Less memory of no process does not keep jobs off a GPU. It may never be released, as when a display is attached."""
+MAX_UNLISTED_FRACTION = 0.1
+"""More of a GPU's memory than this, if it belongs to no listed process, is taken for that of a hidden one."""
 _HOST_PID_NAMESPACE = "pid:[4026531836]"
 """The kernel's fixed name for its first PID namespace."""
 
@@ -84,15 +87,20 @@ class GpuSampler:
         self._shares_pids |= any(pid in job_pids() for pid in listed_pids)
         seen_before, self._unidentified = self._unidentified, set()
         for index, result in zip(whole, results or (), strict=False):
-            if result is not None:
-                outside = tuple(self._find_outside(result["processes"], job_pids, seen_before))
-                sample = _build_sample(index, result["percents"], result["used"], result["total"], outside)
-                job_memory_mib = _memory_by_job(result["processes"], job_pids)
-                unreleased_mib = self._measure_ended(result["processes"])
-                # Under WSL2, the programs of Windows use the GPU without being listed.
-                if result["unlisted"] is not None and not whole[index].files[0].endswith(WSL_DEVICE):
-                    unreleased_mib += self._measure_growth(index, result, is_held=index in held)
-                yield replace(sample, job_memory_mib=job_memory_mib, unreleased_mib=unreleased_mib)
+            if result is None:
+                continue
+            outside = tuple(self._find_outside(result["processes"], job_pids, seen_before))
+            unreleased_mib = self._measure_ended(result["processes"])
+            # Under WSL2, the programs of Windows use the GPU without being listed.
+            if result["unlisted"] is not None and not whole[index].files[0].endswith(WSL_DEVICE):
+                unreleased_mib += self._measure_growth(index, result, is_held=index in held)
+                if not outside and index not in held and _has_hidden_process(result):
+                    outside = (OutsideProcess(),)
+            yield replace(
+                _build_sample(index, result["percents"], result["used"], result["total"], outside),
+                job_memory_mib=_memory_by_job(result["processes"], job_pids),
+                unreleased_mib=unreleased_mib if unreleased_mib >= MIN_UNRELEASED_MIB else 0,
+            )
 
     def _measure_ended(self, listed: list[Any]) -> int:
         """Return the MiB that are listed for processes that have ended."""
@@ -107,7 +115,7 @@ class GpuSampler:
             self._idle_bytes[index] = result["unlisted"]
         growth: int = result["unlisted"] - self._idle_bytes[index]
         # The driver does not list managed memory, so the growth may belong to a process that computes.
-        return growth >> 20 if growth > MAX_IDLE_GROWTH_BYTES and not is_computing else 0
+        return 0 if is_computing else max(0, growth >> 20)
 
     def _find_outside(
         self, listed: list[Any], job_pids: Callable[[], Mapping[int, int]], seen_before: set[int]
@@ -117,6 +125,8 @@ class GpuSampler:
                 continue
             name, uid = process_table.name_of(pid), process_table.user_of(pid)
             if name is None or uid is None or processes.start_time(pid) is None:
+                if self._shares_pids and size >> 20 < MIN_UNRELEASED_MIB:  # It has ended, and left little.
+                    continue
                 # Either it has just ended, or it is in another PID namespace and is listed again next time.
                 self._unidentified.add(pid)
                 yield from [OutsideProcess(pid)] if pid in seen_before else ()
@@ -145,6 +155,11 @@ def _build_sample(
     mean = round(sum(percents) / len(percents)) if percents else None
     used_mib, total_mib = (None if size is None else size >> 20 for size in (used, total))
     return GpuSample(index, mean, max(percents, default=None), used_mib, total_mib, outside[:MAX_PROCESSES])
+
+
+def _has_hidden_process(result: dict[str, Any]) -> bool:
+    unlisted: int = result["unlisted"]
+    return unlisted >> 20 >= MIN_UNRELEASED_MIB and unlisted > MAX_UNLISTED_FRACTION * result["total"]
 
 
 def _memory_by_job(listed: list[Any], job_pids: Callable[[], Mapping[int, int]]) -> dict[int, int]:

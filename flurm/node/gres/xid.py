@@ -33,7 +33,8 @@ FATAL_XIDS = {
 """
 RECENT_S = 300
 _MAX_READS, _READ_BYTES = 1 << 20, 1 << 16
-_RECORD = re.compile(rb"(?m)^\d+,(\d+),(\d+),[^;\n]*;NVRM: Xid \((?:PCI:)?([0-9a-fA-F:]+)[.0-9]*\): (\d+)")
+_RECORD = re.compile(rb"(?m)^\d+,(\d+),(\d+),[^;\n]*;NVRM: Xid \((?:PCI:)?([0-9a-fA-F:]+)[^)\n]*\): (\d+)")
+"""A function or a MIG instance may follow the slot, as in `Xid (PCI:0000:01:00 GPU-I:05): 48`."""
 
 
 class XidLog:

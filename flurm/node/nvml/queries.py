@@ -5,7 +5,7 @@ Many GPUs and drivers lack some calls, as do WSL2 and the DGX Spark. The value o
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, TypedDict
 
 import pynvml
 
@@ -13,6 +13,14 @@ _LACKING = (pynvml.NVML_ERROR_NOT_SUPPORTED, pynvml.NVML_ERROR_FUNCTION_NOT_FOUN
 _BROKEN = (pynvml.NVML_ERROR_GPU_IS_LOST, pynvml.NVML_ERROR_RESET_REQUIRED, pynvml.NVML_ERROR_IRQ_ISSUE)
 _RECOVERY_ACTION_FIELD = 230  # Drivers have it since release 565. Older bindings lack these names.
 _RECOVERY_ACTIONS = {1: "a reset", 2: "a reboot", 4: "a reset", 6: "a reset", 7: "a reboot"}
+
+
+class GpuUsage(TypedDict):
+    """Whether a GPU works at the moment, and its processes, or None if the driver cannot measure them."""
+
+    is_busy: bool
+    processes: list[tuple[int, int, float]] | None
+    """(PID, memory in bytes, utilization in percent)"""
 
 
 def list_gpus(addresses: list[str]) -> dict[str, Any]:
@@ -96,18 +104,35 @@ def _recovery(gpu: object) -> str | None:
     return None if fields is None or fields[0].nvmlReturn else _RECOVERY_ACTIONS.get(fields[0].value.uiVal, "")
 
 
-def sample_usage(window_s: float) -> list[tuple[int, int, float]]:
-    """Return (PID, memory in bytes, utilization in percent over the last `window_s`) for each process on each GPU."""
-    rows: list[tuple[int, int, float]] = []
-    for index in range(_ask("GetCount") or 0):
-        if (gpu := _ask("GetHandleByIndex", index)) is None:
-            continue
-        rows += ((each.pid, each.usedGpuMemory or 0, 0) for each in _ask("GetComputeRunningProcesses", gpu) or ())
-        samples: dict[int, list[int]] = {}
-        for sample in _ask("GetProcessUtilization", gpu, int((time.time() - window_s) * 1e6)) or ():
-            samples.setdefault(sample.pid, []).append(sample.smUtil)
-        rows += ((pid, 0, sum(values) / len(values)) for pid, values in samples.items())
-    return rows
+def sample_usage(window_s: float) -> list[GpuUsage]:
+    """Return what the driver says about the processes on each GPU that can be opened, over the last `window_s`."""
+    handles = (_ask("GetHandleByIndex", index) for index in range(_ask("GetCount") or 0))
+    return [
+        {
+            "is_busy": bool((rates := _ask("GetUtilizationRates", gpu)) and rates.gpu),
+            "processes": _measure_processes(gpu, window_s),
+        }
+        for gpu in handles
+        if gpu is not None
+    ]
+
+
+def _measure_processes(gpu: object, window_s: float) -> list[tuple[int, int, float]] | None:
+    if (computing := _ask("GetComputeRunningProcesses", gpu)) is None:
+        return None
+    sizes = {each.pid: each.usedGpuMemory for each in computing}
+    since_us = int((time.time() - window_s) * 1e6)
+    try:
+        samples = _ask("GetProcessUtilization", gpu, since_us, raises=(pynvml.NVML_ERROR_NOT_FOUND,))
+    except pynvml.NVMLError:  # No process has worked in that time.
+        samples = []
+    if samples is None or None in sizes.values():
+        return None
+    percents: dict[int, list[int]] = {}
+    for sample in samples:
+        percents.setdefault(sample.pid, []).append(sample.smUtil)
+    means = {pid: sum(values) / len(values) for pid, values in percents.items()}
+    return [(pid, sizes.get(pid, 0), means.get(pid, 0)) for pid in sizes.keys() | means.keys()]
 
 
 def sample_gpus(gpus: list[tuple[str, str]], window_s: float) -> list[dict[str, Any] | None]:
@@ -150,6 +175,8 @@ def _ask(function: str, *arguments: object, raises: tuple[int, ...] = ()) -> Any
     """Call an nvmlDevice function. Return None after an error, unless `raises` lists it."""
     try:
         return getattr(pynvml, f"nvmlDevice{function}")(*arguments)
+    except pynvml.NVMLLibraryMismatchError:  # The driver lacks the version of the function that the bindings call.
+        return None
     except pynvml.NVMLError as error:
         if error.value in raises:
             raise

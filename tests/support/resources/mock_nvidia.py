@@ -67,11 +67,12 @@ class MockNvidia:
             (draft := self.directory / "draft").write_text(str(value))  # A query must not read half of it.
             draft.replace(self.directory / (name if gpu is None else f"{name}.{gpu}"))
 
-    def log_xid(self, bus: int, xid: int, age_s: float = 0) -> None:
+    def log_xid(self, bus: int, xid: int, age_s: float = 0, instance: str = "") -> None:
         """Append an Xid event to the kernel log."""
         self._sequence += 1
         head = f"4,{self._sequence},{max(0, int((time.monotonic() - age_s) * 1e6))},-"
-        self._append(self.root / "dev/kmsg", f"{head};NVRM: Xid (PCI:0000:{bus:02x}:00): {xid}, pid=7, name=python\n")
+        device = f"PCI:0000:{bus:02x}:00 {instance}".strip()
+        self._append(self.root / "dev/kmsg", f"{head};NVRM: Xid ({device}): {xid}, pid=7, name=python\n")
 
     @staticmethod
     def _append(path: Path, text: str) -> None:

@@ -114,6 +114,7 @@ int nvmlDeviceGetComputeRunningProcesses_v3(struct gpu *gpu, unsigned *count, st
 
 int nvmlDeviceGetProcessUtilization(struct gpu *gpu, struct sample *samples, unsigned *count, unsigned long long since)
 {
+    MAY_FAIL(gpu);
     return read_table("processes", gpu, count, NULL, samples);
 }
 

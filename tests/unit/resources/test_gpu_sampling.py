@@ -140,3 +140,24 @@ def test_unreadable_amd_gpu_is_idle_only_if_it_is_suspended(tmp_path, status, is
         (directory / "gpu_busy_percent").mkdir()  # Reading it fails, even for root.
         (directory / "mem_info_vram_total").write_text(f"{8 * GIB}\n")
     assert GpuSampler(tmp_path).sample([GresDevice(files=(str(tmp_path / "renderD128"),))], 10, set) == expected
+
+
+def test_few_hundred_mib_that_a_job_leaves_do_not_withhold_its_gpu(nvidia, start_as):
+    measure(nvidia, sampler := GpuSampler(nvidia.root))
+    nvidia.set(0, processes=f"{NO_SUCH_PID} {300 << 20} 0", memory_mib=700)
+    nvidia.set(1, processes=f"{(job := start_as('job'))} {GIB} 0")
+    samples = [measure(nvidia, sampler, job_pids={job: 7}, held=held)[0] for held in ({0}, {0}, ())]
+    assert {(sample.unreleased_mib, sample.outside) for sample in samples} == {(0, ())}
+
+
+@pytest.mark.parametrize(
+    ("used_mib", "held", "outside"), [(39_000, (), (OutsideProcess(),)), (39_000, {0}, ()), (2000, (), ())]
+)
+def test_full_gpu_without_a_job_or_a_listed_process_is_occupied(nvidia, used_mib, held, outside):
+    nvidia.set(0, memory_mib=used_mib)
+    assert measure(nvidia, held=held)[0].outside == outside
+
+
+def test_driver_that_lacks_the_current_list_of_processes_is_still_measured(nvidia):
+    nvidia.set(0, utilization=90, nvmlDeviceGetComputeRunningProcesses_v3=pynvml.NVML_ERROR_FUNCTION_NOT_FOUND)
+    assert measure(nvidia)[0] == GpuSample(0, 90, 90, 0, 40960)

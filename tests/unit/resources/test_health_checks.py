@@ -144,3 +144,9 @@ def test_errors_of_scheduled_amd_gpus(tmp_path):
         (tmp_path / f"renderD{minor}").touch()
     devices = [GresDevice(files=(f"{tmp_path}/renderD{minor}",)) for minor in (128, 129)]
     assert GpuChecker(tmp_path).check(HealthChecks(gpus=2), devices) == "GPU 1 has 3 uncorrected ECC errors"
+
+
+@pytest.mark.parametrize("instance", ["GPU-I:05", "GPU-I:01 GPU-CI:02"])
+def test_fatal_xid_of_a_mig_instance_counts_for_its_gpu(nvidia, instance):
+    nvidia.log_xid(1, 119, instance=instance)
+    assert "GPU 1 (0000:01:00.0) had Xid 119" in check(nvidia)
