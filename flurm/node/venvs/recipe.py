@@ -1,7 +1,8 @@
 """The inputs that determine a shared layer, and the uv commands that fill the two layers.
 
 A layer's key is a digest of everything that uv reads for it. It leaves out the project's code and the settings of other
-tools, so that editing those needs no new layer. Packages that lie in the snapshot never stay in a shared layer.
+tools, so that editing those needs no new layer. Packages that are named by their path in the snapshot never stay in a
+shared layer. Those of a local index do, so its files are part of the key.
 """
 
 import abc
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
+from flurm.node.venvs import local_indexes
 from flurm.util.uv_projects import PROJECT_NAME, PYTHON_PIN_NAMES, find_nearest_project, list_local_sources
 from protocol.venvs import LOCK_NAME, Resolution, parse_resolution
 
@@ -31,8 +33,9 @@ _PACKAGE_FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
 _SELECTING_VARIABLE = re.compile(r"UV_(?!RUN_|INTERNAL_|.*(USERNAME|PASSWORD|TOKEN)$).*")
 _INCLUDE = re.compile(r"\s*(?:-r|-c|--requirements?|--constraints?)[\s=]*(\S+)")
 _LOCAL_REQUIREMENT = re.compile(
-    r"\s*(?:-e\s*|--editable[\s=]+|[\w.\[\],-]+\s*@\s*)?(?:file:)?(\.[^\s\[;#]*|\w[\w./-]*/[\w./-]*)"
+    r"\s*(?:-e\s*|--editable[\s=]+|[\w.\[\],-]+\s*@\s*)?(?:file:)?(\.[^\s\[;#]*|[\w/][\w./+-]*)"
 )
+_FILE_VARIABLES = ("UV_CONSTRAINT", "UV_OVERRIDE", "UV_BUILD_CONSTRAINT", "UV_EXCLUDE", "UV_CONFIG_FILE")
 _LOCAL_PACKAGES = "local-packages.json"
 
 
@@ -55,7 +58,9 @@ class Recipe(abc.ABC):
     def key(self, environment: Mapping[str, str]) -> str:
         """Return the name of the shared layer."""
         settings = (directory / name for directory in self._work_dir_and_parents() for name in _SETTINGS_FILES)
-        files = {os.path.relpath(path, self.job_dir): _essence(path) for path in (*settings, *self._inputs())}
+        named = (self.work_dir / word for name in _FILE_VARIABLES for word in environment.get(name, "").split())
+        files = {os.path.relpath(path, self.job_dir): _essence(path) for path in (*settings, *named, *self._inputs())}
+        files |= self._describe_local_indexes(environment)
         variables = {name: value for name, value in environment.items() if _SELECTING_VARIABLE.fullmatch(name)}
         system = os.uname().machine, _essence(Path("/etc/os-release"))  # Different nodes may share a home directory.
         paths = [os.path.relpath(path, self.job_dir) for path in (self.file, self.work_dir)]
@@ -83,6 +88,22 @@ class Recipe(abc.ABC):
     def _inputs(self) -> Iterable[Path]:
         """Return the files that uv reads besides its settings."""
 
+    @abc.abstractmethod
+    def _indexes(self) -> Iterable[Path]:
+        """Return the local indexes that the recipe's own files name."""
+
+    def _describe_local_indexes(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return what identifies each package in the local indexes, by relative path."""
+        indexes = {*self._indexes(), *local_indexes.named_in_variables(environment, self.work_dir)}
+        for directory in self._work_dir_and_parents():
+            indexes.update(local_indexes.named_in_settings(directory))
+        packages = {Path(os.path.normpath(file)) for index in indexes for file in local_indexes.list_packages(index)}
+        # A directory outside the snapshot may hold too much to read at each start, and is not copied for each job.
+        return {
+            os.path.relpath(file, self.job_dir): _essence(file) if file.is_relative_to(self.job_dir) else _stamp(file)
+            for file in packages
+        }
+
     def _work_dir_and_parents(self) -> list[Path]:
         return [path for path in (self.work_dir, *self.work_dir.parents) if path.is_relative_to(self.job_dir)]
 
@@ -93,7 +114,9 @@ class LockRecipe(Recipe):
     def __init__(self, code: CodeSection, file: Path) -> None:
         """Use the same layer for all working directories in which uv has the same settings."""
         super().__init__(code, file)
-        self._sources = [source for source in list_local_sources(file) if source.kind != "registry"]
+        sources = list_local_sources(file)
+        self._sources = [source for source in sources if source.kind != "registry"]
+        self._registries = [source.path for source in sources if source.kind == "registry"]
         configured = (
             path for path in self._work_dir_and_parents() if any((path / n).exists() for n in _SETTINGS_FILES)
         )
@@ -116,6 +139,9 @@ class LockRecipe(Recipe):
     def _inputs(self) -> Iterable[Path]:
         projects = self.workspace, *(source.path for source in self._sources)
         return self.file, *dict.fromkeys(path / PROJECT_NAME for path in projects)
+
+    def _indexes(self) -> Iterable[Path]:
+        return self._registries
 
 
 class RequirementsRecipe(Recipe):
@@ -149,17 +175,24 @@ class RequirementsRecipe(Recipe):
         return [self.work_dir / word for word in self.own_command(shared) if word.startswith("./")]
 
     def _inputs(self) -> Iterator[Path]:
-        pending, seen = [self.file], set[Path]()
-        while pending:
-            if (file := Path(os.path.normpath(pending.pop()))) in seen or not file.is_file():
-                continue
-            seen.add(file)
+        for file, lines in self._read_files().items():
             yield file
-            for line in file.read_text(errors="replace").splitlines():
-                if match := _INCLUDE.match(line):
-                    pending.append(file.parent / match[1])
-                elif match := _LOCAL_REQUIREMENT.match(line):
-                    yield from (path := self.work_dir / match[1], *(path / name for name in _PACKAGE_FILES))
+            for name in (match[1] for match in map(_LOCAL_REQUIREMENT.match, lines) if match):
+                if name.startswith(".") or "/" in name or name.endswith(local_indexes.ARCHIVE_SUFFIXES):
+                    yield from (path := self.work_dir / name, *(path / each for each in _PACKAGE_FILES))
+
+    def _indexes(self) -> Iterator[Path]:
+        for file, lines in self._read_files().items():
+            yield from local_indexes.named_in_requirements(lines, (file.parent, self.work_dir))
+
+    def _read_files(self) -> dict[Path, list[str]]:
+        """Return the lines of the requirements file and of those that it includes."""
+        pending, files = [self.file], dict[Path, list[str]]()
+        while pending:
+            if (file := Path(os.path.normpath(pending.pop()))) not in files and file.is_file():
+                files[file] = file.read_text(errors="replace").splitlines()
+                pending += [file.parent / match[1] for match in map(_INCLUDE.match, files[file]) if match]
+        return files
 
     def _find_local_packages(self, layer: Path) -> Iterator[tuple[str, list[str]]]:
         """Yield the name of each installed package that came from the snapshot, and the arguments that install it."""
@@ -199,17 +232,22 @@ def _write_pins(layer: Path, pins: list[str]) -> list[str]:
     return arguments
 
 
+def _stamp(path: Path) -> str:
+    info = path.stat()
+    return f"{info.st_size} {info.st_mtime_ns} {info.st_ctime_ns}"
+
+
 def _essence(path: Path) -> str:
     """Return a digest of what matters to uv in a file, or "" if there is none."""
     if not path.is_file():
         return ""
-    data = path.read_bytes()
     if path.name == "pyproject.toml":
         try:
-            table = tomllib.loads(data.decode())
+            table = tomllib.loads(path.read_bytes().decode())
             project = [table.get("project", {}).get(key) for key in _PROJECT_KEYS]
             others = table.get("dependency-groups"), table.get("tool", {}).get("uv"), "build-system" in table
-            data = repr((project, others)).encode()
+            return hashlib.sha256(repr((project, others)).encode()).hexdigest()
         except ValueError, AttributeError:
             pass  # The whole file counts, and uv says what is wrong with it.
-    return hashlib.sha256(data).hexdigest()
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()

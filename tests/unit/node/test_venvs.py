@@ -224,3 +224,34 @@ def test_failed_build_does_not_count_against_the_node(venv, status, failures):
     world.do(RegisterNode(now_s=world.now_s, name="n1", facts=facts))
     world.end(world.start(code=CodeSnapshot("0" * 64, venv=venv)), status << 8)
     assert len(world.cluster.node_failures) == failures
+
+
+WHEEL = "wheels/dep-1-py3-none-any.whl"
+
+
+@pytest.mark.parametrize(
+    ("files", "variables", "changed"),
+    [
+        ({"needs.txt": "--find-links wheels  # built here\ndep"}, {}, WHEEL),
+        ({"needs.txt": "-r sub/more.txt", "sub/more.txt": "-f ./wheels"}, {}, f"sub/{WHEEL}"),
+        ({"needs.txt": "-f links.html", "links.html": f'<a href="{WHEEL}#sha256=0">'}, {}, WHEEL),
+        ({"needs.txt": "-i ./simple", "simple/dep/index.html": f'<a href="../../{WHEEL}">'}, {}, WHEEL),
+        ({"needs.txt": "-f ../../wheels"}, {}, f"../../{WHEEL}"),
+        ({"needs.txt": "dep-1+cu12-py3-none-any.whl"}, {}, "dep-1+cu12-py3-none-any.whl"),
+        ({"needs.txt": "dep", "uv.toml": '[pip]\nfind-links = ["wheels"]'}, {}, WHEEL),
+        ({"needs.txt": "dep", "pyproject.toml": '[[tool.uv.index]]\nurl = "wheels"\nformat = "flat"'}, {}, WHEEL),
+        ({"needs.txt": "dep"}, {"UV_FIND_LINKS": "https://example.org/a,wheels"}, WHEEL),
+        ({"needs.txt": "dep"}, {"UV_CONSTRAINT": "limits.txt"}, "limits.txt"),
+        ({"uv.lock": 'source = { registry = "wheels" }'}, {}, WHEEL),
+    ],
+)
+def test_key_follows_each_local_file_that_uv_reads_and_not_the_code(node, files, variables, changed):
+    def key(job, edits):
+        directory = node.directory(job)
+        write_tree(directory, files | edits)
+        code = {"directory": str(directory), "venv": next(iter(files)), "work_dir": str(directory)}
+        return load_recipe(code).key(variables)
+
+    first = key(1, {changed: "old"})
+    unchanged = {} if changed.startswith("..") else {changed: "old"}
+    assert key(2, unchanged | {"train.py": "edited"}) == first != key(3, {changed: "rebuilt"})
