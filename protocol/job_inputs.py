@@ -14,6 +14,8 @@ NOW_ADVICE = "--now takes its files as they are"
 NOT_STARTED = "has not started, so --now finds no files"
 VERSIONS_PREFIX, IDS_PREFIX = "_FLURM_VERSIONS=", "_FLURM_VERSION_IDS="
 """The starts of the `spank_job_env` entries with the data sets of the job that is being submitted again."""
+INSTANT_ENTRY = "_FLURM_HAD_INSTANT=1"
+"""The `spank_job_env` entry of a job that is being submitted again, if it got an instant of another job's files."""
 
 
 class DataRef(NamedTuple):

@@ -16,8 +16,10 @@ from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.storage import JobInput
 from flurm.core.storage import data_sets
+from flurm.slurm.provenance import RETRIES, Provenance
 from protocol.job_inputs import (
     IDS_PREFIX,
+    INSTANT_ENTRY,
     MAX_SOURCE_TASKS,
     NOT_STARTED,
     NOW_ADVICE,
@@ -35,13 +37,16 @@ from protocol.job_options import JobOptions
 from protocol.messages import JobDescription
 
 
-def with_same_versions(spec: JobSpec) -> JobSpec:
-    """Return the spec with which a job is submitted again, so that it gets the same versions of its data sets."""
-    if not (versions := {item.source: item.data_id for item in spec.inputs if item.data_id}):
+def with_same_inputs(spec: JobSpec) -> JobSpec:
+    """Return the spec with which a job is submitted again, which says what its inputs were."""
+    if not spec.inputs:
         return spec
-    others = (entry for entry in spec.spank_environment if not entry.startswith((VERSIONS_PREFIX, IDS_PREFIX)))
-    pins = VERSIONS_PREFIX + ",".join(versions), IDS_PREFIX + ",".join(versions.values())
-    return spec.with_(spank_environment=(*others, *pins))
+    notes = [INSTANT_ENTRY] if any(item.is_pinned for item in spec.inputs) else []
+    if versions := {item.source: item.data_id for item in spec.inputs if item.data_id}:
+        notes += VERSIONS_PREFIX + ",".join(versions), IDS_PREFIX + ",".join(versions.values())
+    replaced = VERSIONS_PREFIX, IDS_PREFIX, INSTANT_ENTRY
+    others = (entry for entry in spec.spank_environment if not entry.startswith(replaced))
+    return spec.with_(spank_environment=(*others, *notes))
 
 
 def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, context: Context) -> JobSpec | Rejected:
@@ -56,6 +61,8 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
         return refusal
     if not record.script:
         return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have --data and --from")
+    if refusal := _refuse_retry_with_other_instant(spec, record):
+        return refusal
     try:
         earlier = pinned_versions(spec.spank_environment)
         data = tuple(pin_version(ref, earlier) for ref in data)
@@ -70,6 +77,19 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
     if files and spec.kill_invalid_dependency is None:
         spec = spec.with_(kill_invalid_dependency=True)
     return spec.with_(inputs=inputs)
+
+
+def _refuse_retry_with_other_instant(spec: JobSpec, record: JobDescription) -> Rejected | None:
+    """Refuse to retry tasks whose instant has been deleted with their array. Their results would join its table."""
+    if not record.array_inx or INSTANT_ENTRY not in spec.spank_environment:
+        return None
+    if (link := Provenance.parse(record.submit_line).link) is None or link.kind != RETRIES:
+        return None
+    text = (
+        f"the tasks of job {link.job_id} shared one instant of an unfinished job's files (--from with --now), which a "
+        f"retry would not get; `flurm rerun {link.job_id}` runs all tasks on the current files"
+    )
+    return Rejected(Refusal.INVALID_ARGUMENT, text)
 
 
 def _resolve_data(placed: DataRef, earlier: Mapping[DataRef, str], spec: JobSpec, context: Context) -> JobInput:

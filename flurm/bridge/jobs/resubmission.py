@@ -8,7 +8,7 @@ import json
 from flurm.bridge.context import Context
 from flurm.bridge.federation.descriptions import rebuild_request
 from flurm.bridge.handler_results import RpcResponse
-from flurm.bridge.jobs.inputs import with_same_versions
+from flurm.bridge.jobs.inputs import with_same_inputs
 from flurm.bridge.jobs.work_directories import note_for_resubmission
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import restore_requested_cpus
@@ -33,7 +33,7 @@ def describe_submission(job: Job, context: Context) -> RpcResponse | Rejected:
         return Rejected(Refusal.USER_ID_MISSING, f"job {job.id} belongs to another user")
     if job.het_components or job.spec.cronspec is not None:
         return Rejected(Refusal.NOT_SUPPORTED, "heterogeneous jobs and scrontab jobs cannot be submitted again")
-    spec = with_same_versions(restore_requested_cpus(job.spec))
+    spec = with_same_inputs(restore_requested_cpus(job.spec))
     spec = spec.with_(licenses=spec.license_choice or spec.licenses)
     try:
         record = rebuild_request(job.with_(spec=spec), context.read_blob, _omitted_fields(spec), context.version)

@@ -4,7 +4,7 @@ import pytest
 
 from flurm.api.options import to_sbatch_options
 from flurm.bridge.jobs.fields import spec_to_info
-from flurm.bridge.jobs.inputs import with_same_versions
+from flurm.bridge.jobs.inputs import with_same_inputs
 from flurm.bridge.nodes.run_options import run_options_of
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
@@ -56,7 +56,7 @@ def test_job_keeps_the_version_that_was_current_at_submission(world):
 @pytest.mark.parametrize(("override", "expected"), [("", "alice/corpus@1"), ("--data corpus@2", "alice/corpus@2")])
 def test_job_that_is_submitted_again_keeps_its_version_unless_overridden(world, override, expected):
     world.put()
-    pins = list(with_same_versions(world.job(world.sbatch("#FLURM --data corpus")).spec).spank_environment)
+    pins = list(with_same_inputs(world.job(world.sbatch("#FLURM --data corpus")).spec).spank_environment)
     world.put()
     again = world.sbatch(
         f"#FLURM --data corpus\n#FLURM {override}" if override else "#FLURM --data corpus", spank_job_env=pins
@@ -70,7 +70,7 @@ def test_job_that_is_submitted_again_keeps_its_version_unless_overridden(world, 
 def test_job_is_not_submitted_again_with_other_data_of_the_same_name(world, name, version):
     world.cluster = world.cluster.with_(machine_version=version)
     world.put()
-    pins = list(with_same_versions(world.job(world.sbatch(f"#FLURM --data {name}")).spec).spank_environment)
+    pins = list(with_same_inputs(world.job(world.sbatch(f"#FLURM --data {name}")).spec).spank_environment)
     world.ask(RemoveData("", "corpus", 0))
     world.put()
     assert "alice/corpus@1, which has been removed" in world.sbatch(f"#FLURM --data {name}", spank_job_env=pins)
@@ -78,7 +78,7 @@ def test_job_is_not_submitted_again_with_other_data_of_the_same_name(world, name
 
 def test_job_that_is_submitted_again_keeps_a_shared_version_that_an_own_one_now_hides(world):
     shared = world.put(user="bob", is_shared=True)
-    pins = list(with_same_versions(world.job(world.sbatch("#FLURM --data corpus@1")).spec).spank_environment)
+    pins = list(with_same_inputs(world.job(world.sbatch("#FLURM --data corpus@1")).spec).spank_environment)
     world.put()
     assert world.job(world.sbatch("#FLURM --data corpus@1", spank_job_env=pins)).spec.inputs[0].data_id == shared
 
@@ -169,7 +169,7 @@ def test_job_that_is_submitted_again_keeps_two_versions_in_their_places(world):
     world.put(), world.put()
     spec = world.job(world.sbatch(line := "#FLURM --data corpus@1:old --data corpus:new")).spec
     world.put()
-    again = world.sbatch(line, spank_job_env=list(with_same_versions(spec).spank_environment))
+    again = world.sbatch(line, spank_job_env=list(with_same_inputs(spec).spank_environment))
     assert [(item.path, item.source[-1]) for item in world.job(again).spec.inputs] == [("old", "1"), ("new", "2")]
 
 
@@ -227,3 +227,17 @@ def test_job_waits_for_a_daemon_that_can_fetch_its_inputs():
     assert "the daemon on n1 must be upgraded" in explain_pending(world.cluster, world.job(job_id), {}, world.now_s)
     world.report("n1")
     assert world.schedule() == [job_id]
+
+
+@pytest.mark.parametrize(
+    ("has_ended", "array", "link", "is_refused"),
+    [(False, "1", "  # retries=2", True), (True, "1", "  # retries=2", False), (False, None, "  # retries=2", False),
+     (False, "1", "", False)],
+)  # fmt: skip
+def test_only_the_retry_of_tasks_that_shared_an_instant_is_refused(world, has_ended, array, link, is_refused):
+    source = ended_job(world, 0) if has_ended else world.sbatch("", **SYNC)
+    world.schedule()
+    lines = f"#FLURM --from {source}:a --now"
+    notes = list(with_same_inputs(world.job(world.sbatch(lines, array_inx=array)).spec).spank_environment)
+    reply = world.sbatch(lines, array_inx=array, spank_job_env=notes, submit_line=f"flurm sweep{link}")
+    assert "`flurm rerun 2` runs all tasks" in reply if is_refused else reply in world.cluster.jobs
