@@ -73,8 +73,9 @@ class DirectoryWorld(World):
             fields["spank_job_env"] = with_note([], Note(True, view.encode(), can_snapshot=can_snapshot))
         record = make_job_description(**{"alloc_node": host, "work_dir": "/p", **fields})
         context = Context(
-            self.cluster, NEWEST, ALICE, ALICE, self.now_s, prepare_blobs=FakeBlobStore().introduce, peer=(address, 0)
-        )
+            self.cluster, NEWEST, ALICE, ALICE, self.now_s, prepare_blobs=FakeBlobStore().introduce, peer=(address, 0),
+            config=self.env.config,
+        )  # fmt: skip
         request = RpcRequest(None, None, record, ("", 0), is_from_outside=is_from_outside)
         command = self._binder.bind(build_batch_submit(record, context), request, context, contextlib.nullcontext)
         self.warnings = request.warnings

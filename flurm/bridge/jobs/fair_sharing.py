@@ -54,7 +54,7 @@ def make_preemptible(cluster: Cluster, spec: JobSpec, record: JobDescription) ->
 
 
 def submission_warnings(cluster: Cluster, record: object, command: SubmitJob) -> Iterator[str]:
-    """Yield what the submitter must know: the names that were dropped, and a quota that the job alone exceeds."""
+    """Yield what the submitter must know: the names that were dropped, and a limit that the job alone exceeds."""
     if not isinstance(record, JobDescription):
         return
     if _is_unknown_account(cluster, record.account):
@@ -68,8 +68,12 @@ def submission_warnings(cluster: Cluster, record: object, command: SubmitJob) ->
     if any(name not in cluster.partitions for name in spec.partitions):  # It was created after this state.
         return
     bounds = [access_checks.first_violated_limit(cluster, spec, name) for name in spec.partitions]
-    if all(bounds) and (bound := bounds[0]) and quotas.is_quota(cluster, bound):
+    if not all(bounds) or not (bound := bounds[0]):
+        return
+    if quotas.is_quota(cluster, bound):
         yield (
             f"warning: the job needs more {tres_name_of(cluster.registry, bound.tres)} than the quota of "
             f"{bound.amount} allows, and waits until that is raised; see `flurm quota show`, or use --preemptible"
         )
+    else:
+        yield "warning: the job alone exceeds a limit of its user, account or QOS, and waits until that is raised"

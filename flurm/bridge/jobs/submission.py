@@ -25,6 +25,7 @@ from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.one_node import with_one_node
 from flurm.bridge.jobs.owner import authorize_owner
 from flurm.bridge.jobs.partition_access import client_host_for_display, filter_allowed_partitions
+from flurm.bridge.jobs.partition_limits import refuse_if_too_long
 from flurm.bridge.jobs.request_shapes import translate_once
 from flurm.bridge.nodes.identities import login_from_token
 from flurm.bridge.reservations import check_reservation_groups
@@ -103,7 +104,9 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
         allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
     waiting = with_source_dependencies(context.cluster, command) if spec.inputs else command
-    return waiting if isinstance(waiting, Rejected) else with_one_node(context.cluster, waiting)
+    if isinstance(waiting, Rejected):
+        return waiting
+    return refuse_if_too_long(context.cluster, waiting) or with_one_node(context.cluster, waiting)
 
 
 def parse_array_request(record: JobDescription, context: Context) -> ArrayRequest | Rejected | None:
@@ -189,7 +192,7 @@ def build_scriptless_submit(record: JobDescription, context: Context) -> SubmitJ
         strict=slurm_versions.rejects_unsatisfiable_jobs(context.version),
         allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
-    return with_one_node(context.cluster, command)
+    return refuse_if_too_long(context.cluster, command) or with_one_node(context.cluster, command)
 
 
 def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec, Script] | Rejected:

@@ -61,6 +61,9 @@ def find_origin(
 def _name_client_host(record: JobDescription, command: SubmitJob, context: Context) -> str:
     """Return the short name of the submitting host. Slurm's sbatch sends none, so its address has been resolved."""
     address, resolved = context.peer[0].removeprefix("::ffff:"), command.spec.submit_host
+    is_on_controller = is_loopback(address) or address == context.config.slurmctld_host
+    if is_on_controller and not record.alloc_node and context.cluster.directory is not None:
+        return context.config.embedded_node_name or ""
     has_name = not is_loopback(address) and resolved not in (address, context.peer[0])
     name = record.alloc_node or (resolved if has_name else "")
     return (name or "").partition(".")[0][:MAX_HOST_CHARS]
@@ -109,9 +112,11 @@ def homes_of(cluster: Cluster, spec: JobSpec) -> tuple[str, ...]:
 
 def find_own_nodes(cluster: Cluster, host: str, address: str) -> DirectoryNodes:
     """Return the nodes on a submitting host. `address` is its client's, or "" if the job is submitted again."""
-    if cluster.directory is not None:  # Joined machines may have the same host name.
-        return DirectoryNodes((host,) if host in cluster.nodes else ())
     address = address.removeprefix("::ffff:")
+    if cluster.directory is not None:  # Joined machines may have the same host name.
+        if host or not address:
+            return DirectoryNodes((host,) if host in cluster.nodes else ())
+        return DirectoryNodes(tuple(sorted(node.name for node in cluster.nodes.values() if node.address == address)))
     is_local = is_loopback(address)
     own = [
         node.name

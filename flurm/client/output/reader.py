@@ -34,12 +34,13 @@ from protocol.messages import JobDescription, JobInfo
 
 OPEN_TIMEOUT_S = 30
 """How long after its start a run may take to report that it has opened its files. Slurm's slurmd never does."""
+OPEN_POLL_S = 0.2
 Chunks = Iterator[tuple[str, bytes]]
 """Chunks of output, each with the name of its stream."""
 
 
 class _OutdatedRecordError(Exception):
-    """A job has moved on to another run since the record with which its files were read."""
+    """A job's files have to be read again with a newer record, as when it has moved on to another run."""
 
     def __init__(self, job: JobInfo) -> None:
         super().__init__()
@@ -102,7 +103,7 @@ class OutputReader:
     def read_new(self, job: JobInfo, *, is_last: bool) -> Chunks:
         """Yield what the job has written since the last call. Raises RpcError or CommandError.
 
-        `is_last` means that no call follows, so that a missing file is an error.
+        `is_last` means that no call follows, so that a missing file is an error, unless the run has only just started.
         """
         while True:
             try:
@@ -261,10 +262,15 @@ class OutputReader:
 
     def _read_latest(self, job: JobInfo, span: Span, confirm: Callable[[], None], *, must_exist: bool) -> Chunks:
         # Until the run has created its file, another source could only have that of an earlier job.
-        final_errors = (errno.ESPIPE,) if must_exist else (errno.ESPIPE, *errors.NOT_STARTED_ERRORS)
+        may_be_opening = not must_exist or _may_still_report(job)
+        final_errors = (errno.ESPIPE, *errors.NOT_STARTED_ERRORS) if may_be_opening else (errno.ESPIPE,)
         try:
             yield from self._read_span(span, confirm, final_errors)
         except SourceError as error:
+            is_missing = span.file.failures[-1].number in errors.NOT_STARTED_ERRORS
+            if must_exist and may_be_opening and is_missing and not span.file.is_host_unreachable:
+                time.sleep(OPEN_POLL_S)
+                raise _OutdatedRecordError(self._fetch_latest(job)) from error
             is_pipe_or_device = span.file.failures[-1].number == errno.ESPIPE
             if not is_pipe_or_device and (must_exist or errors.is_forbidden(span.file)):
                 raise errors.latest_run_error(job, span.file, self._controller) from error
@@ -346,7 +352,7 @@ def _is_opening(job: JobInfo, latest: Part) -> bool:
 
 
 def _may_still_report(job: JobInfo) -> bool:
-    return not jobs.is_finished(job) and time.time() < job.start_time + OPEN_TIMEOUT_S
+    return not jobs.is_finished(job) and abs(time.time() - job.start_time) < OPEN_TIMEOUT_S
 
 
 def _find_local_ends(submission: JobDescription) -> dict[str, Position]:

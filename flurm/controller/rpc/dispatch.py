@@ -27,6 +27,7 @@ from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import is_het_request, join_plugin_messages, plugin_targets
 from flurm.bridge.jobs.one_node import several_nodes_warnings
+from flurm.bridge.jobs.partition_limits import partition_limit_warnings
 from flurm.bridge.jobs.stepmgr import reroute_to_stepmgr, stepmgr_to_forward_to
 from flurm.bridge.replies import ResponseForm, errno_of_unavailable
 from flurm.bridge.requests import RejectingHandler, RpcSpec, ServedBy, authorize_rpc, lookup_rpc
@@ -490,6 +491,8 @@ class RpcService:
             found = command.spec.directory_nodes
             if found is not None and len(found.own) < len(context.cluster.nodes):
                 system.cast(DIRECTORY_CHECKER, m.CheckDirectories())
+            if context.cluster.settings.has_lab_defaults:
+                rpc_request.warnings += tuple(partition_limit_warnings(context.cluster, command, reply.job_id))
             if context.cluster.settings.fair_sharing:
                 rpc_request.warnings += tuple(submission_warnings(context.cluster, rpc_request.record, command))
             if context.cluster.settings.architecture_features:

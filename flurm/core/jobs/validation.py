@@ -277,7 +277,7 @@ def _check_fits_a_partition(cluster: Cluster, command: SubmitJob, spec: JobSpec)
     enforced = cluster.settings.enforce_part_limits
     refusals: list[Rejected | None] = []
     for name in spec.partitions:
-        problem = _infeasibility_in(cluster, spec, request, name)
+        problem = infeasibility_in(cluster, spec, request, name)
         if enforced != "NO" and (
             limit := _partition_limit_error(cluster, request, _effective_partition(cluster, spec, name), problem)
         ):
@@ -295,7 +295,7 @@ def _check_fits_a_partition(cluster: Cluster, command: SubmitJob, spec: JobSpec)
     return refusals[0]
 
 
-def _infeasibility_in(
+def infeasibility_in(
     cluster: Cluster, spec: JobSpec, request: placement.ResourceRequest, name: str
 ) -> placement.Infeasibility | None:
     """Return why a job could never run in a partition, allowing for the limits that its QOS overrides."""

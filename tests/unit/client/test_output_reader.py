@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import RpcError
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.output import client_sources, reader, tail
 from flurm.client.output.parts import Part
 from flurm.client.output.reader import OutputReader
@@ -19,6 +19,7 @@ from flurm.slurm.run_records import JobRuns
 from flurm.trees.messages import encode, split
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState, OpenMode
+from protocol.errno import Errno
 from protocol.extensions import TO_NODE, CopiedOutput, decode_request, find_extension
 from protocol.job_copies import Holder, Holders, OutputChunk, OutputHeader
 from protocol.job_output import CHUNK_BYTES
@@ -231,3 +232,17 @@ def test_last_lines_are_those_of_tail(content, count, monkeypatch):
     start, lacking = tail.find_last_lines(OutputFile(PART, [FakeSource(file)]), 8, 8 + len(content), count)
     assert file[start : 8 + len(content)] == b"".join(lines[max(0, len(lines) - count) :])
     assert lacking == max(0, count - len(lines))
+
+
+@pytest.mark.parametrize("missing", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID])
+def test_single_read_waits_for_the_file_of_a_run_that_has_just_started(cluster, monkeypatch, missing):
+    cluster.job.start_time, cluster.files = int(time.time()), {"n0": missing}
+    monkeypatch.setattr(reader.time, "sleep", lambda _: cluster.files.update(n0=b"first\n"))
+    assert list(cluster.reader.read_new(cluster.job, is_last=True)) == [("stdout", b"first\n")]
+
+
+def test_wait_for_the_file_ends_with_the_job(cluster):
+    running = replace(cluster.job, start_time=int(time.time()))
+    cluster.job, cluster.files = replace(running, job_state=JobState.FAILED), {"n0": errno.ENOENT}
+    with pytest.raises(CommandError, match="cannot read"):
+        list(cluster.reader.read_new(running, is_last=True))

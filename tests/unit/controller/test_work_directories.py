@@ -7,12 +7,15 @@ import pytest
 
 from actors.nodes.directory_checker import RECHECK_S
 from flurm.bridge.jobs.work_directories import note_for_resubmission
+from flurm.config.records import Config, SlurmdConfig
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import SleepState
 from flurm.core.records.node_health import QuarantineSettings
 from flurm.core.records.power import PowerSaving
+from flurm.core.records.tables import put_node
+from flurm.core.records.users import UserDirectory
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.slurm import name_service
@@ -49,6 +52,15 @@ def test_job_that_fits_on_the_submitting_node_starts_without_a_question(world):
 def test_slurms_sbatch_names_no_host_so_its_address_tells_the_node(world, monkeypatch):
     monkeypatch.setattr(name_service, "display_host_name", {"192.0.2.2": "n2.example.org"}.get)
     assert world.holders(world.sbatch(None, address="192.0.2.2")) == ["n2"]
+
+
+@pytest.mark.parametrize(("address", "own"), [("127.0.0.1", "n2"), ("::ffff:127.0.0.1", "n2"), ("192.0.2.3", "n3")])
+def test_slurms_sbatch_finds_its_node_in_a_joined_cluster(world, monkeypatch, address, own):
+    monkeypatch.setattr(name_service, "display_host_name", lambda address: address)
+    world.env.config = Config(embedded_node=True, slurmd=SlurmdConfig(node_name="n2"))
+    n3 = world.cluster.nodes["n3"].with_(address="192.0.2.3")
+    world.cluster = put_node(world.cluster, n3).with_(directory=UserDirectory())
+    assert world.job(world.sbatch(None, address=address)).spec.directory_nodes.own == (own,)
 
 
 def test_array_is_checked_once_and_spreads_only_to_the_same_directory(world):
