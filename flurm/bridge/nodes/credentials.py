@@ -40,16 +40,19 @@ def job_credential(
     body.job_mem_alloc_size = memory
     body.job_mem_alloc = body.job_mem_alloc[:memory]
     body.job_mem_alloc_rep_count = [1] * memory if step_id == BATCH_STEP else body.job_mem_alloc_rep_count[:memory]
-    if not step_nodes:
+    if step_nodes:
+        store_run_options(body, run_options_of(job, cluster, now_s))
+    else:
         body.step_hostlist = body.step_core_bitmap = None
     return body
 
 
 def step_credential(job: Job, step: Step, cluster: Cluster, now_s: int, *, version: int) -> wire.CredentialBody:
     """Build the body of the credential with which `srun` launches a step."""
-    nodes = fold(share.node for share in step.shares)
+    names = [share.node for share in step.shares]
     cores = _node_cores(job, cluster, step)
-    body = _build_body(job, cluster, now_s, cores, version=version, step_id=step.id, step_nodes=nodes)
+    body = _build_body(job, cluster, now_s, cores, version=version, step_id=step.id, step_nodes=fold(names))
+    store_run_options(body, run_options_of(job, cluster, now_s, names))
     body.step_gres_list = gres.step_gres_states(job, step, cluster)
     return body
 
@@ -120,8 +123,6 @@ def _build_body(
         else spec.core_spec
     )
     body.job_oversubscribe = job_sharing_mode(job, cluster)
-    if step_nodes and (options := run_options_of(job, cluster, now_s)):
-        store_run_options(body, options)
     if version >= Version.V26_05:
         body.job_exclusive, body.job_oversubscribe = SPLIT_SHARING_MODES.get(body.job_oversubscribe, (0, 0))
     return body

@@ -1,8 +1,11 @@
 """The options that a job's nodes must enforce during its current run."""
 
 import posixpath
+from collections.abc import Sequence
 
+from flurm.config.addresses import is_loopback
 from flurm.core.jobs import pauses
+from flurm.core.jobs.master_ports import master_port
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
@@ -11,14 +14,17 @@ from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.jobs import CodeSnapshot, Job
 from flurm.core.records.registry import GPU_USAGE_TRES
 from flurm.core.records.storage import JobInput
-from flurm.slurm.launch.sections import CodeSection, InputSection, RunOptions
+from flurm.slurm.launch.sections import CodeSection, InputSection, RendezvousSection, RunOptions
 from flurm.slurm.sanitize import restore_text
 from protocol.constants import OpenMode
 from protocol.hostlist import fold
 
 
-def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
-    """Return the options for a job's launch credentials, or none if a node's daemon would not understand them."""
+def run_options_of(job: Job, cluster: Cluster, now_s: int, srun_nodes: Sequence[str] = ()) -> RunOptions:
+    """Return the options for a job's launch credentials, or none if a node's daemon would not understand them.
+
+    `srun_nodes` are the nodes of the step, in its order, if srun launches it.
+    """
     requested = job.spec.fault_tolerance
     options: RunOptions = {}
     if lease := cluster.leases.get(job.id):
@@ -51,10 +57,32 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["reports_output"] = True
     if _has_gpus(job) and (tres_ids := gpu_usage_tres(cluster)):
         options["gpu_tres"] = tres_ids
+    if cluster.settings.has_lab_defaults and (rendezvous := _describe_rendezvous(job, cluster, srun_nodes)):
+        options["rendezvous"] = rendezvous
     if not options or not (lease or is_supervised(job, cluster)):  # No step of a fenced run may lack its lease.
         return {}
     options["number"] = job.restarts
     return options
+
+
+def _describe_rendezvous(job: Job, cluster: Cluster, srun_nodes: Sequence[str]) -> RendezvousSection | None:
+    leader = cluster.components_of(job)[0]
+    if leader.allocation is None or not leader.allocation.shares:
+        return None
+    first_node = cluster.node_order[leader.allocation.shares[0].node]
+    section: RendezvousSection = {"address": _address_in_job(first_node, job, cluster), "port": master_port(leader)}
+    if len(srun_nodes) > 1 and not job.het_components:  # A heterogeneous step may have more nodes than these.
+        section["step_address"], section["step_nodes"] = _address_in_job(srun_nodes[0], job, cluster), len(srun_nodes)
+    return section
+
+
+def _address_in_job(name: str, job: Job, cluster: Cluster) -> str:
+    """Return the address at which a job's nodes reach a node. A controller may reach its own over loopback."""
+    node = cluster.nodes[name]
+    others = filter(None, map(cluster.nodes.get, job.node_names))
+    if is_loopback(node.address) and not all(is_loopback(other.address) for other in others):
+        return node.hostname or name
+    return node.address or node.hostname or name
 
 
 def _add_venv(section: CodeSection, code: CodeSnapshot) -> None:

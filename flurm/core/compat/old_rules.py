@@ -32,6 +32,7 @@ from flurm.core.jobs import (
     interactive,
     leaving_default,
     lifecycle,
+    master_ports,
     pauses,
     plans,
     qos_lists,
@@ -257,6 +258,7 @@ VERSION_8 = rule_table(
 )
 
 VERSION_9 = rule_table(
+    replace(master_ports.choose_offset, v9.choose_port_offset),
     replace(requeues.is_delayed, v9.is_delayed),
     replace(pauses.without_requeue_delay, v9.without_requeue_delay),
 )

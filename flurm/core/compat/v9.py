@@ -12,3 +12,8 @@ def is_delayed(cluster: Cluster, job: Job) -> bool:
 def without_requeue_delay(cluster: Cluster, job: Job, now_s: int) -> Job:
     """Let a continued job wait out its requeue delay."""
     return job
+
+
+def choose_port_offset(cluster: Cluster, job_id: int, node_names: tuple[str, ...]) -> int:
+    """Leave a run the port that its job's ID gives, whichever jobs are on its nodes."""
+    return 0

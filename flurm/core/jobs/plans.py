@@ -7,7 +7,7 @@ from flurm.core.commands import ApplyPlan, PendingUpdate, Preemption, StartDecis
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, LaunchBatch, PlanChunkApplied, ScheduleSoon, SignalJob
 from flurm.core.fencing.leases import open_lease
-from flurm.core.jobs import arrays, batch_host, suspend_gang, warning_signal
+from flurm.core.jobs import arrays, batch_host, master_ports, suspend_gang, warning_signal
 from flurm.core.jobs.defaults import misses_deadline, spec_at_start, time_limit_at
 from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes import job_boots
@@ -224,6 +224,7 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         job = intern_job(job.with_(spec=spec))
     if job.script.job_dir is not None:
         job = job.with_(script=job.script.for_job(arrays.format_job_id(job)))
+    node_names = batch_host.ordered_node_names(cluster, job.spec, start.allocation)
     started = job.with_(
         state=next_state(job.state, "start"),
         reason=Reason.NONE,
@@ -240,7 +241,8 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         planned_nodes=0,
         allocation=start.allocation,
         got_preferred=start.is_preferred,
-        node_names=batch_host.ordered_node_names(cluster, job.spec, start.allocation),
+        node_names=node_names,
+        port_offset=master_ports.choose_offset(cluster, job.id, node_names),
         launch="wanted",
         prolog_nodes=awaited_prolog_nodes(cluster, start) if cluster.settings.awaits_prologs else 0,
         exit_status=0,

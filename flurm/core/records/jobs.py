@@ -577,6 +577,8 @@ class Job(Record, frozen=True):
     """The sizes of stdout and stderr when the first run opened them to append. Later starts are in `runs`."""
     is_paused: bool = False
     """Whether a pause is stopping the run, or holds the pending job (`flurm.core.jobs.pauses`)."""
+    port_offset: int = 0
+    """How far this run's MASTER_PORT is from the one that the job's ID gives (`flurm.core.jobs.master_ports`)."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

@@ -12,7 +12,8 @@ from flurm.core.records.gres import GPU, MILLIGPU, MILLIGPUS_PER_GPU, MPS, SHARD
 from flurm.node.gres import binding
 from flurm.node.gres.frameworks import framework_defaults
 from flurm.slurm.gres_device import ENV_VAR_BY_FLAG, GresDevice, present_devices
-from flurm.slurm.launch.spec import DefaultVariable, GresAccess
+from flurm.slurm.launch.default_variables import DefaultVariable
+from flurm.slurm.launch.spec import GresAccess
 from protocol.messages.gres import plugin_id
 
 _COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE", "FLURM_GPU_FRACTION", "FLURM_GPU_MEMORY_MIB")

@@ -5,7 +5,7 @@ keeps what it has once used until the GPU is full.
 """
 
 from flurm.slurm.gres_device import GresDevice
-from flurm.slurm.launch.spec import DefaultVariable
+from flurm.slurm.launch.default_variables import DefaultVariable
 
 CONTEXT_MIB = 768
 """The memory that a process needs beside its framework's allocations, for the CUDA context and the kernels."""
@@ -28,5 +28,6 @@ def framework_defaults(gpu: GresDevice, fraction: float) -> tuple[DefaultVariabl
             "PYTORCH_ALLOC_CONF",
             f"per_process_memory_fraction:{limit}",
             aliases=("PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_HIP_ALLOC_CONF"),
+            is_list_entry=True,
         ),
     )

@@ -17,6 +17,7 @@ from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
 from flurm.node.images.detection import RuntimeSettings
 from flurm.node.launch import image_plan
 from flurm.node.launch.plan_types import BatchPlan, CommonPlan, SiteSection
+from flurm.node.launch.rendezvous import with_rendezvous
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.login_env import LOGIN_TIMEOUT_S, extend_path
 from flurm.node.stepd.stall import HEARTBEAT_VARIABLE
@@ -86,7 +87,7 @@ def make_plan(
     spec = resolve_user(spec)
     submitted = environment.parse_submitted_environment(spec.environment)
     variables = environment.batch_environment(spec, node_name, working_cluster, programs.slurm_conf)
-    variables = extend_path(variables, programs.command_dir)
+    variables = with_rendezvous(extend_path(variables, programs.command_dir), spec.run, spec.node_id)
     variables.pop(HEARTBEAT_VARIABLE, None)  # It belongs to the job that submitted this one.
     if pattern := spec.run.get("heartbeat_file"):
         variables[HEARTBEAT_VARIABLE] = str(PurePath(spec.work_dir, filenames.expand_filename(pattern, spec, host)))

@@ -10,6 +10,7 @@ import msgspec
 from flurm.node import scratch
 from flurm.node.launch.plan import StepdSettings, common_plan, resolve_user
 from flurm.node.launch.plan_types import PmiSection, SrunPlan, SrunSection, TaskPlan
+from flurm.node.launch.rendezvous import with_rendezvous
 from flurm.node.launch.srun_spec import PmiAddress, SrunSpec
 from flurm.node.login_env import extend_path
 from flurm.slurm.launch import environment, filenames
@@ -28,6 +29,7 @@ def make_srun_plan(spec: SrunSpec, node_name: str, host: str, cgroup_root: str, 
         spec.job_id, spec.step_id, spec.user_name, submitted.variables, spec.node_id
     )
     variables = _step_environment(spec, submitted, node_name, programs.slurm_conf)
+    variables = with_rendezvous(variables, spec.run, spec.node_id)
     return {
         # First, so that a container's entry overrides it.
         "scratch": scratch.new_path() if spec.pmix or spec.display else None,

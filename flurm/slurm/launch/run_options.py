@@ -15,8 +15,9 @@ _PREFIX = "flurm-run "
 
 
 def store_run_options(credential: CredentialBody, options: RunOptions) -> None:
-    """Add a run's options to a credential that has not been signed yet."""
-    credential.job_selinux_context = _PREFIX + json.dumps(options)
+    """Add a run's options, if it has any, to a credential that has not been signed yet."""
+    if options:
+        credential.job_selinux_context = _PREFIX + json.dumps(options)
 
 
 def load_run_options(credential: CredentialBody) -> RunOptions:

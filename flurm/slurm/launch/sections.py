@@ -55,6 +55,16 @@ class GpuSection(TypedDict):
     is_part: bool
 
 
+class RendezvousSection(TypedDict):
+    """Where the ranks of a run meet."""
+
+    address: str
+    port: int
+    step_address: NotRequired[str]
+    step_nodes: NotRequired[int]
+    """The address of the first node and the number of nodes, for an srun step that has several."""
+
+
 class RunOptions(TypedDict, total=False):
     """The options that nodes enforce during one run of a job (see `run_options`). Empty for most jobs."""
 
@@ -81,6 +91,7 @@ class RunOptions(TypedDict, total=False):
     """Whether the controller requeues the job if the node reports that it has no room for the directory."""
     image: str
     """The job's --container-* options, in shell syntax. Empty if only its steps name an image."""
+    rendezvous: RendezvousSection
 
 
 class SpankStackSettings(TypedDict, total=False):

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.slurm.gres_device import GresDevice
+from flurm.slurm.launch.default_variables import DefaultVariable, with_defaults, without_defaults
 from flurm.slurm.launch.sections import GpuSection, RunOptions, SpankSection
 
 BATCH_STEP = 0xFFFFFFFB
@@ -91,16 +92,7 @@ class StepKey(NamedTuple):
         return cls(int(match[1]), int(match[2]), int(match[3] or BATCH_STEP), int(match[4] or NO_COMPONENT))
 
 
-_APPLIED_DEFAULTS = "FLURM_GPU_DEFAULTS"
-"""The variable that tells the values of FLURM from those of the user, for the jobs that a job submits."""
-
-
-class DefaultVariable(NamedTuple):
-    """A variable that a step gets unless its user has set it or one of its aliases."""
-
-    name: str
-    value: str
-    aliases: tuple[str, ...] = ()
+_GPU_MARKER = "FLURM_GPU_DEFAULTS"
 
 
 class GresAccess(msgspec.Struct, frozen=True):
@@ -129,14 +121,8 @@ class GresAccess(msgspec.Struct, frozen=True):
 
     def inherit(self, environment: dict[str, str]) -> dict[str, str]:
         """Return a submitted environment with this step's defaults, and without the GRES variables of its submitter."""
-        stale, applied = {*self.stale, _APPLIED_DEFAULTS}, set(environment.get(_APPLIED_DEFAULTS, "").split())
-        kept = {
-            name: value for name, value in environment.items() if name not in stale and f"{name}={value}" not in applied
-        }
-        added = {name: value for name, value, aliases in self.defaults if kept.keys().isdisjoint((name, *aliases))}
-        if added:
-            added[_APPLIED_DEFAULTS] = " ".join(f"{name}={value}" for name, value in added.items())
-        return kept | added
+        kept = {name: value for name, value in environment.items() if name not in self.stale}
+        return with_defaults(without_defaults(kept, _GPU_MARKER), self.defaults, _GPU_MARKER)
 
 
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):

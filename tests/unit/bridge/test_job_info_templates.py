@@ -104,6 +104,7 @@ JOB_FIELD_VALUES = {
     "output_start": (None, (4, 0)),
     "is_paused": (False, True),
     "exited_s": (0, 7),
+    "port_offset": (0, 1),
     "full_disk": (None, FullDisk("n1", "/home")),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),

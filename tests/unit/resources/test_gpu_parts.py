@@ -247,12 +247,25 @@ def test_frameworks_are_limited_to_the_part_less_their_context(options, limit):
 
 @pytest.mark.parametrize(
     ("name", "replaced"),
-    [("TF_FORCE_GPU_ALLOW_GROWTH", "TF_FORCE_GPU_ALLOW_GROWTH"), ("PYTORCH_ALLOC_CONF", "PYTORCH_ALLOC_CONF"),
+    [("TF_FORCE_GPU_ALLOW_GROWTH", "TF_FORCE_GPU_ALLOW_GROWTH"),
      ("PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"), ("XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_MEM_FRACTION")],
 )  # fmt: skip
 def test_users_own_setting_of_a_framework_is_kept(name, replaced):
     environment = Lab([40_000, 40_000]).environment({name: "mine"}, gpus="0.25")
     assert {key: environment[key] for key in environment.keys() & {name, replaced}} == {name: "mine"}
+
+
+@pytest.mark.parametrize(
+    ("own", "added"),
+    [("expandable_segments:True, max_split_size_mb:64", ",per_process_memory_fraction:0.2308"),
+     ("per_process_memory_fraction:0.1", "")],
+)  # fmt: skip
+def test_limit_joins_the_users_settings_of_pytorchs_allocator_in_this_job_only(own, added):
+    lab = Lab([40_000, 40_000])
+    inside = lab.environment({"PYTORCH_ALLOC_CONF": own}, gpus="0.25")
+    assert inside["PYTORCH_ALLOC_CONF"] == own + added
+    assert lab.environment(inside, gpus="0.25") == inside
+    assert lab.environment(inside, gpus="1") == {"PYTORCH_ALLOC_CONF": own}
 
 
 def test_job_that_a_job_submits_does_not_inherit_its_limits():
