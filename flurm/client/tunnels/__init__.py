@@ -4,4 +4,5 @@ targets      finds the job that the user means, and says why it cannot be reache
 websocket    opens a tunnel through any gateway, and copies a stream through it
 openssh      the user's key, the jobs' host keys and the settings for ssh
 forwarding   the local port of `flurm forward`
+guarded_port the local port for a browser, behind which is the `web_ui` or `tensorboard`
 """

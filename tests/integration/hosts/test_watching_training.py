@@ -92,7 +92,9 @@ def test_sweep_page_overlays_its_tasks_and_a_task_has_its_parameters(lab, tmp_pa
         expect(page.get_by_role("img", name="loss by step").locator("polyline")).to_have_count(4)
         expect(page.locator("#results tbody tr").first).to_contain_text("4999")
         check_layouts(page, tmp_path, "overlay")
-        page.locator(f"#task-{job}_3 a").click()
+        page.get_by_role("link", name=f"Hide the curves of {job}_4").click()
+        expect(page.get_by_role("img", name="loss by step").locator("polyline")).to_have_count(3)
+        page.get_by_role("link", name=f"{job}_3", exact=True).click()
         expect(page.locator("#result")).to_contain_text("lr 0.3")
 
 
