@@ -141,6 +141,46 @@ def test_coordinator_takes_nobody_out_of_default_and_can_remove_whom_she_added(l
     assert accounts_of_bob(lab) == ["default*"]
 
 
+@pytest.mark.parametrize("remover", [BOB, ALICE], ids=["himself", "another coordinator"])
+@pytest.mark.parametrize(
+    ("account", "msg_type", "record"),
+    [
+        ("vision", Dbd.DBD_REMOVE_ASSOCS, w.DbAssocCond(["vision"], user_list=["bob"])),
+        ("vision", Dbd.DBD_REMOVE_USERS, user_filter("bob")),
+        ("video", Dbd.DBD_REMOVE_ASSOCS, w.DbAssocCond(["video"], user_list=["bob"])),
+        ("video", Dbd.DBD_REMOVE_ASSOCS, w.DbAssocCond(["video"])),
+    ],
+    ids=["association", "user", "association in a subaccount", "subaccount"],
+)
+def test_coordinator_cannot_leave_the_quota_for_default(lab, account, msg_type, record, remover):
+    lab.add("video", parent="vision")
+    add_bob(lab, account)
+    lab.add_coordinator("vision", "bob")
+    with pytest.raises(PersistentRpcError, match="take bob out of the quota of account vision"):
+        commit(lab, remover, msg_type, record)
+    assert (accounts_of_bob(lab), count_started(lab)) == ([f"{account}*"], 2)
+
+
+@pytest.mark.parametrize("other", ["video", "default"])
+def test_coordinator_with_another_account_can_leave(lab, other):
+    lab.add("video", parent="vision")
+    add_bob(lab, "vision")
+    add_bob(lab, other)
+    lab.add_coordinator("vision", "bob")
+    make_default(lab, other)
+    remove_bob(lab, "vision", BOB)
+    assert accounts_of_bob(lab) == [f"{other}*"]
+
+
+@pytest.mark.parametrize(("remover", "gpus"), [(BOB, None), (ROOT, 2)], ids=["no quota", "administrator"])
+def test_coordinator_returns_to_default_without_a_quota_or_through_an_administrator(lab, remover, gpus):
+    add_bob(lab, "vision")
+    lab.add_coordinator("vision", "bob")
+    lab.set_quota("account vision", gpus=gpus)
+    remove_bob(lab, "vision", remover)
+    assert accounts_of_bob(lab) == ["default*"]
+
+
 def test_administrator_can_add_default_again(lab):
     add_bob(lab, "vision")
     add_bob(lab, "default")
