@@ -108,7 +108,7 @@ class NegotiatingClient(ControllerClient):
             try:
                 return super().request(
                     msg_type,
-                    _adapt_request(wire_version, record),
+                    adapt_request(wire_version, record),
                     address=resolve_node_address(self, node),
                     version=wire_version,
                 )
@@ -159,11 +159,11 @@ class NegotiatingClient(ControllerClient):
 
         If the credential is rejected, the error message identifies it.
         """
-        wire_version, self._unreachable = max(version, self.version or VERSION, _min_version_for(record)), set()
+        wire_version, self._unreachable = max(version, self.version or VERSION, min_version_for(record)), set()
         record = self._deduplicate_required_nodes(record)
         try:
             response = super().request(
-                msg_type, _adapt_request(wire_version, record), address=address, version=wire_version
+                msg_type, adapt_request(wire_version, record), address=address, version=wire_version
             )
         except RpcError as error:
             can_retry = not isinstance(record, JobDescription | JobDescriptionList)
@@ -194,7 +194,7 @@ class NegotiatingClient(ControllerClient):
             self.version = self._probe_version()
         if (self.version or VERSION) > wire_version:
             return True
-        if (self.version or wire_version) < _min_version_for(record):
+        if (self.version or wire_version) < min_version_for(record):
             message = f"this request requires a controller of Slurm {release_name(wire_version)} or newer"
             raise RpcError(Errno.ESLURM_NOT_SUPPORTED, message) from error
         return False
@@ -282,7 +282,7 @@ def _without_owner(record: Record | None) -> Record | None:
     return msgspec.structs.replace(record, user_id=NO_VAL, group_id=NO_VAL) if is_current_user else None
 
 
-def _min_version_for(record: Record | None) -> int:
+def min_version_for(record: Record | None) -> int:
     """Return the oldest protocol version in use that can encode the request without loss."""
     match record:
         case NodeUpdate(topology_str=str()):
@@ -290,7 +290,7 @@ def _min_version_for(record: Record | None) -> int:
         case NodeUpdate() if (record.resume_after, record.instance_id, record.instance_type) != _UNSET_NODE_FIELDS:
             return Version.V23_11
         case JobDescriptionList():
-            return max(map(_min_version_for, record.job_req_list), default=VERSION)
+            return max(map(min_version_for, record.job_req_list), default=VERSION)
         case JobDescription() if record.oom_kill_step != NO_VAL16 or record.shared == JobShared.TOPO:
             return Version.V24_11
         case JobDescription() if _updates_field(record, "mcs_label") or record.segment_size != NO_VAL16:
@@ -323,14 +323,14 @@ def _updates_field(job: JobDescription, field: str) -> bool:
     return bool(job.job_id_str) and getattr(job, field) is not None
 
 
-def _adapt_request(version: int, record: Record | None) -> Record | None:
+def adapt_request(version: int, record: Record | None) -> Record | None:
     """Convert a request from the conventions of 22.05 to those of `version`.
 
     Since 23.11, a job or step requests `gres/gpu:1` instead of `gres:gpu:1` and binds `gres/gpu` instead of `gpu`. An
     unset user or group is NOBODY, and a reservation has a single node count and a single core count.
     """
     if isinstance(record, JobDescriptionList):
-        return JobDescriptionList([cast(JobDescription, _adapt_request(version, job)) for job in record.job_req_list])
+        return JobDescriptionList([cast(JobDescription, adapt_request(version, job)) for job in record.job_req_list])
     if version >= Version.V23_11 and isinstance(record, ReservationUpdate):
         if record.core_cnts[1:]:  # Sending the sum would put most of the cores on the first node.
             raise RpcError(

@@ -16,13 +16,12 @@ from flurm.client.errors import RpcError
 from flurm.client.extensions import ask
 from flurm.client.formatting import format_memory
 from flurm.config.values import memory_mib
-from flurm.core.policy.quotas import RESOURCES
+from flurm.core.policy.quotas import RESOURCES, resource_name
 from flurm.core.records.name_case import ascii_lower
 from protocol.errno import Errno
 from protocol.extensions import ListQuotas
 from protocol.quotas import MAX_AMOUNT, MAX_NAME_LENGTH, QuotaRequest, QuotaStatus, Scope
 
-_ALIASES = {"gpu": "gpus", "cpu": "cpus", "memory": "mem"}
 _force_option = click.option("--force", is_flag=True, help="Make the change even if queued jobs could never start.")
 
 
@@ -135,7 +134,7 @@ def _parse_scope(per_user: bool, user: str | None, account: str | None) -> tuple
 
 
 def _parse_resource(text: str) -> str:
-    if (name := _ALIASES.get(text.lower(), text.lower())) not in RESOURCES:
+    if (name := resource_name(text)) not in RESOURCES:
         raise click.UsageError(f"unknown resource {text!r}; expected one of {', '.join(RESOURCES)}")
     return name
 

@@ -25,8 +25,14 @@ DEFAULT_ACCOUNT, PREEMPTIBLE_QOS = "default", "preemptible"
 PER_USER_LIMIT, GROUP_LIMIT = "max_tres_pu", "grp_tres"
 RESOURCES = {"gpus": "gres/gpu", "cpus": "cpu", "mem": "mem"}
 """The TRES that `flurm quota` limits, by its name for them."""
+_RESOURCE_ALIASES = {"gpu": "gpus", "cpu": "cpus", "memory": "mem"}
 _GROUP_LIMIT = next(limit for limit in ASSOCIATION_LIMITS if limit.name == GROUP_LIMIT)
 _USER_QUOTAS = StateCache[str, dict[str, dict[int, int]]]("registry.associations")
+
+
+def resource_name(text: str) -> str:
+    """Return a user's word for a resource in lower case, and as in `RESOURCES` if it means one of those."""
+    return _RESOURCE_ALIASES.get(text.lower(), text.lower())
 
 
 def is_preemptible(cluster: Cluster, job: JobSpec | LimitKey) -> bool:

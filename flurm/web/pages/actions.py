@@ -2,16 +2,23 @@
 
 import re
 import signal
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 
 import msgspec
 from starlette.responses import RedirectResponse, Response
 
+from flurm.bridge.context import Context
 from flurm.client.scontrol.update import empty_job_update
+from flurm.core.jobs.arrays import array_task_mask, resolve_target
+from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.handlers import Form
+from flurm.web.pages.job_ids import parse_job_id
 from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
+from flurm.web.pages.rows import is_paused
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.errors import EncodeError
@@ -43,9 +50,15 @@ async def apply_action(page: PageRequest, form: Form) -> Response:
     user, action, jobs = page.require_user(), form.get("action", ""), form.getlist("job")
     if action not in ACTIONS or not jobs:
         raise PageError(400, "No jobs were changed", f"Select at least one job and an action: {', '.join(ACTIONS)}.")
-    jobs = _omit_implied_components(page.context.cluster, jobs)
+    context = page.context
+    jobs = _omit_implied_components(context.cluster, jobs)
+
+    def act() -> list[list[str]]:
+        parts = (part for job in jobs for part in _split_by_obstacle(context, action, job))
+        return [[f"Job {job[:80]} {why}."] if why else list(_send_action(user, action, job)) for job, why in parts]
+
     await user.throttle("web UI action")
-    errors = await user.run_in_thread(lambda: [list(_send_action(user, action, job)) for job in jobs])
+    errors = await user.run_in_thread(act)
     if lines := [line for job_errors in errors for line in job_errors]:
         others = ["The action succeeded for the other selected jobs."] if not all(errors) else []
         raise PageError(409, f"Could not {action} these jobs", *lines, *others)
@@ -62,6 +75,30 @@ def _omit_implied_components(cluster: Cluster, names: list[str]) -> list[str]:
         for component in job.het_components[1:]
     }
     return [name for name in names if name not in implied]
+
+
+def _split_by_obstacle(context: Context, action: str, name: str) -> list[tuple[str, str]]:
+    """Return the parts of a selected job or array, each with the reason to leave it alone, or "" for none."""
+    target = parse_job_id(name, context.cluster) if action in ("hold", "release") else None
+    jobs = resolve_target(context.cluster, target) if target else []
+    if not (target and jobs and context.may_modify(jobs[0])):
+        return [(name, "")]  # The controller refuses what it cannot do.
+    if (array := jobs[0].array) is None:
+        return [(name, _find_obstacle(action, jobs[0]))]
+    tasks = defaultdict[str, int](int)
+    for job in jobs:
+        mask = array_task_mask(job)
+        tasks[_find_obstacle(action, job)] |= mask & (target.tasks or mask)
+    return [(str(Target(array.job_id, mask)), why) for why, mask in tasks.items() if mask] or [(name, "")]
+
+
+def _find_obstacle(action: str, job: Job) -> str:
+    """Return why a job is not to be held or released. As in Slurm, the controller would change its priority anyway."""
+    if is_paused(job):
+        return "is paused"
+    if action == "release":
+        return "is not held" if job.priority else ""
+    return "" if job.is_pending else "has ended" if job.state.is_finished else "has already started"
 
 
 def _send_action(user: HttpUser, action: str, job: str) -> Iterator[str]:

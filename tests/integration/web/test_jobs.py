@@ -131,6 +131,27 @@ def test_job_actions_work_for_owner_and_are_denied_to_others(cluster, admin, tmp
     assert cluster.client.jobs()[job_id].job_state & BASE_STATE_MASK == JobState.CANCELLED
 
 
+def test_hold_and_release_leave_the_running_jobs_of_a_selection_alone_and_say_so(cluster, admin, tmp_path):
+    single = submit_form(admin, tmp_path, "sleep 600")
+    await_page_text(cluster, admin, f"/jobs/{single}", "running")
+    assert f"Job {single} has already started." in admin.post("/jobs", {"action": "hold", "job": single}).text
+    assert cluster.client.jobs()[single].priority > 0
+    admin.post("/jobs", {"action": "cancel", "job": single})
+
+    array = submit_form(admin, tmp_path, "sleep 600", options="--array=1-3%1")
+    await_page_text(cluster, admin, f"/jobs/{array}_1", "running")
+
+    def held_by_state():
+        jobs = (job for job in cluster.client.jobs().values() if job.array_job_id == array)
+        return {(job.job_state & BASE_STATE_MASK, job.priority == 0) for job in jobs}
+
+    for action, obstacle, is_held in (("hold", "has already started", True), ("release", "is not held", False)):
+        text = admin.post("/jobs", {"action": action, "job": f"{array}_1-3"}).text
+        assert f"Job {array}_1 {obstacle}." in text and "succeeded for the other" in text
+        assert held_by_state() == {(JobState.RUNNING, False), (JobState.PENDING, is_held)}
+    admin.post("/jobs", {"action": "cancel", "job": array})
+
+
 @pytest.mark.parametrize(
     ("fields", "message"),
     [

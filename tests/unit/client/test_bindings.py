@@ -6,7 +6,7 @@ from flurm.client.errors import CommandError
 from flurm.client.srun import launch
 from flurm.client.srun.options import effective_options
 from flurm.client.steps.diagnostics import CommandLog
-from flurm.client.version_negotiation import _adapt_request
+from flurm.client.version_negotiation import adapt_request
 from flurm.node.gres.binding import bind_spec_for, with_accel_bind
 from protocol.constants import CpuBindType as Bind
 from protocol.constants import MemBind
@@ -90,7 +90,7 @@ def test_launch_request_uses_gpu_syntax_of_node_release(version, expected):
 
 def test_step_request_uses_gres_syntax_of_newer_slurmctld():
     request = StepCreateRequest(tres_per_step="gres:gpu:2", tres_per_node="gres:gpu:a:1", cpus_per_tres="gres:gpu:4")
-    sent = _adapt_request(by_name("24.11"), request)
+    sent = adapt_request(by_name("24.11"), request)
     assert (sent.tres_per_step, sent.tres_per_node, sent.cpus_per_tres) == ("gres/gpu:2", "gres/gpu:a:1", "gres/gpu:4")
 
 

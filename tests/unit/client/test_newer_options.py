@@ -18,7 +18,7 @@ from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun.launch import build_launch_request
 from flurm.client.srun.options import effective_options
-from flurm.client.version_negotiation import _adapt_request, _min_version_for
+from flurm.client.version_negotiation import adapt_request, min_version_for
 from flurm.config.option_codes import DEBUG_FLAGS
 from protocol.constants import (
     NO_VAL,
@@ -51,13 +51,13 @@ from tests.support.client.fake_controllers import run_sbatch, sent_by_scontrol
 def test_oom_kill_step_is_sent_with_24_11_protocol(arg, value):
     job = run_sbatch(arg, "--wrap=true")
     assert job.oom_kill_step == value and f"SLURM_OOM_KILL_STEP={value}" in job.environment
-    assert _min_version_for(job) == _min_version_for(JobDescriptionList([job])) == Version.V24_11
+    assert min_version_for(job) == min_version_for(JobDescriptionList([job])) == Version.V24_11
 
 
 @pytest.mark.parametrize(("sizes", "min_nodes", "max_nodes"), [("1,2,4", 1, 4), ("2-9:2", 2, 8), ("8,2-3", 2, 8)])
 def test_nodes_option_accepts_list_of_sizes(sizes, min_nodes, max_nodes):
     job = run_sbatch(f"-N{sizes}", "--wrap=true")
-    assert (job.min_nodes, job.max_nodes, job.job_size_str, _min_version_for(job)) == (
+    assert (job.min_nodes, job.max_nodes, job.job_size_str, min_version_for(job)) == (
         min_nodes,
         max_nodes,
         sizes,
@@ -93,13 +93,13 @@ def test_command_line_overrides_newer_equivalent_in_script(script, cli_options):
 
 def test_hetjob_components_use_gres_syntax_of_newer_release():
     components = JobDescriptionList([run_sbatch("--gres=gpu:1", "--wrap=true")])
-    assert _adapt_request(Version.V24_11, components).job_req_list[0].tres_per_node == "gres/gpu:1"
+    assert adapt_request(Version.V24_11, components).job_req_list[0].tres_per_node == "gres/gpu:1"
 
 
 @pytest.mark.parametrize("gpus", ["gres/gpu:a100=2", "gres/gpu:a100:2"])
 def test_reservation_accepts_gpus_per_node(gpus):
     request = parse_reservation([Pair("NodeCnt", "3"), Pair("TRESPerNode", gpus)])
-    sent = _adapt_request(_min_version_for(request), request)
+    sent = adapt_request(min_version_for(request), request)
     assert (sent.node_cnt, sent.tres_str, sent.flags) == (3, "gres/gpu:a100=2", ReservationFlag.TRES_PER_NODE)
 
 
@@ -124,13 +124,13 @@ def test_launch_request_carries_profile():
 
 def test_segment_options_are_sent_with_24_11_protocol():
     job = run_sbatch("-N4", "--segment=2", "--spread-segments", "--consolidate-segments", "--wrap=true")
-    assert (job.segment_size, _min_version_for(job)) == (2, Version.V24_11)
+    assert (job.segment_size, min_version_for(job)) == (2, Version.V24_11)
     assert job.bitflags & JobFlag.SPREAD_SEGMENTS and job.bitflags & JobFlag.CONSOLIDATE_SEGMENTS
 
 
 def test_exclusive_topo_is_sent_with_24_11_protocol():
     job = run_sbatch("--exclusive=topo", "--wrap=true")
-    assert (job.shared, _min_version_for(job)) == (JobShared.TOPO, Version.V24_11)
+    assert (job.shared, min_version_for(job)) == (JobShared.TOPO, Version.V24_11)
 
 
 def test_tres_per_task_is_read_from_environment(monkeypatch):
@@ -156,13 +156,13 @@ def test_tres_per_task_is_read_from_environment(monkeypatch):
 )  # fmt: skip
 def test_job_options_of_26_05_are_sent(args, fields, version):
     job = run_sbatch("-n2", *args.split(), "--wrap=true")
-    sent = _adapt_request(version, job)
-    assert ({name: getattr(sent, name) for name in fields}, _min_version_for(job)) == (fields, version)
+    sent = adapt_request(version, job)
+    assert ({name: getattr(sent, name) for name in fields}, min_version_for(job)) == (fields, version)
 
 
 def test_stepmgr_is_sent_with_24_11_protocol():
     job = run_sbatch("--stepmgr", "--wrap=true")
-    assert job.bitflags & JobFlag.STEPMGR_ENABLED and _min_version_for(job) == Version.V24_11
+    assert job.bitflags & JobFlag.STEPMGR_ENABLED and min_version_for(job) == Version.V24_11
 
 
 def test_other_container_type_is_rejected():
@@ -302,14 +302,14 @@ def test_sacct_shows_no_exit_code_for_step_without_reported_end():
 )  # fmt: skip
 def test_scontrol_update_uses_oldest_protocol_that_has_the_field(line, fields, version):
     sent = sent_by_scontrol(line)
-    assert ({name: getattr(sent, name) for name in fields}, _min_version_for(sent)) == (fields, version)
+    assert ({name: getattr(sent, name) for name in fields}, min_version_for(sent)) == (fields, version)
 
 
 def test_per_node_core_counts_are_not_summed():
     request = parse_reservation([Pair("nodes", "n[1-2]"), Pair("corecnt", "1,3")])
-    assert _adapt_request(Version.V22_05, request).core_cnts == [1, 3]
+    assert adapt_request(Version.V22_05, request).core_cnts == [1, 3]
     with pytest.raises(RpcError):
-        _adapt_request(Version.V24_11, request)
+        adapt_request(Version.V24_11, request)
 
 
 def test_gres_option_accepts_gres_slash_prefix():

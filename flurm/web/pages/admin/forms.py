@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from flurm.client.accounting.connection import split_commas
+from flurm.core.policy.quotas import RESOURCES, resource_name
 from flurm.web.auth import HttpUser
 
 Values = dict[str, str]
@@ -42,3 +44,9 @@ class AdminForm(NamedTuple):
     """Returns the target's current values. Without it, the form takes its initial values from the query."""
     hint: str = ""
     is_destructive: bool = False
+
+
+def to_tres_list(text: str) -> str:
+    """Replace the resource names of `flurm quota` in a list such as `gpus=2,mem=8G` by those of the TRES."""
+    items = (item.partition("=") for item in split_commas(text))
+    return ",".join(RESOURCES.get(resource_name(name), name) + sign + amount for name, sign, amount in items)

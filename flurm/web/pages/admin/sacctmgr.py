@@ -14,7 +14,7 @@ from flurm.core.outcome import is_operator
 from flurm.slurm import name_service
 from flurm.web.auth import HttpUser
 from flurm.web.pages import registry
-from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values
+from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values, to_tres_list
 from flurm.web.pages.registry import ASSOCIATION_LIMITS, QOS_SETTINGS
 from flurm.web.pages.request import PageError
 from protocol import messages as wire
@@ -24,7 +24,7 @@ MAX_USERS = 1000
 _KINDS = {spec.keyword: spec.kind for spec in (*ASSOCIATION_LIMITS, *QOS_SETTINGS)}
 _CLEARED_BY_EMPTY_VALUE = (fields.TEXT, fields.QOS_LIST, fields.PREEMPT_LIST, fields.PREEMPT_MODE)
 _EXAMPLES = {
-    fields.TRES: "cpu=64,mem=256G", fields.MINUTES: "2-00:00:00", fields.QOS_LIST: "normal,high",
+    fields.TRES: "gpus=2,cpus=64,mem=256G", fields.MINUTES: "2-00:00:00", fields.QOS_LIST: "normal,high",
     fields.QOS_FLAGS: "DenyOnLimit",
 }  # fmt: skip
 _COMMON_KEYWORDS = {
@@ -70,6 +70,7 @@ def _new_value(keyword: str, before: str, after: str) -> str:
     """Return the sacctmgr value that changes a field from `before` to `after`. -1 clears a limit."""
     kind = _KINDS.get(keyword, fields.TEXT)
     if kind is fields.TRES:  # The server keeps the limits on any TRES that a request does not name.
+        after = to_tres_list(after)
         old, new = ({item.partition("=")[0].lower(): item for item in split_commas(text)} for text in (before, after))
         edits = [new.get(name, f"{name}=-1") for name in old | new if old.get(name) != new.get(name)]
         return ",".join(edits) or after

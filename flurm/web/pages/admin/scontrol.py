@@ -4,19 +4,22 @@ import time
 from functools import partial
 
 from flurm.client.accounting.connection import split_commas
+from flurm.client.errors import RpcError
 from flurm.client.extensions import ask
 from flurm.client.node_resumption import explain_unresumed
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import format_reservation_flags, parse_reservation
 from flurm.client.scontrol.update_node import parse_node_update
 from flurm.client.value_formats import slurm_duration
+from flurm.client.version_negotiation import adapt_request, min_version_for
 from flurm.web.auth import HttpUser, PersistentRpcError
-from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values
+from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values, to_tres_list
 from flurm.web.pages.request import PageError
 from protocol import messages as wire
 from protocol.constants import MessageType, ReservationFlag, ShowFlag
 from protocol.errno import Errno
 from protocol.pauses import Drain
+from protocol.schema import Record
 
 _DERIVED_FLAGS = int(ReservationFlag.SPEC_NODES | ReservationFlag.ALL_NODES)
 _LIST_FIELDS = {
@@ -25,10 +28,20 @@ _LIST_FIELDS = {
 _TEXT_FIELDS = {"PartitionName": "partition", "Features": "features", "Comment": "comment"}
 
 
+def _send(user: HttpUser, msg_type: MessageType, record: Record) -> None:
+    """Send a result of scontrol's parsers in the protocol version that scontrol uses. Others may lack its fields."""
+    version = min_version_for(record)
+    try:
+        adapted = adapt_request(version, record)
+    except RpcError as error:
+        raise ValueError(error.message) from None
+    user.ask(msg_type, adapted, version)
+
+
 def _set_node_state(state: str, user: HttpUser, submission: Submission) -> None:
     values = submission.changes | {"State": state}
     names = Pair("NodeName", ",".join(split_commas(values.pop("Nodes"))))
-    user.ask(MessageType.REQUEST_UPDATE_NODE, parse_node_update(names, [Pair(*item) for item in values.items()]))
+    _send(user, MessageType.REQUEST_UPDATE_NODE, parse_node_update(names, [Pair(*item) for item in values.items()]))
 
 
 def _drain_and_move(user: HttpUser, submission: Submission) -> None:
@@ -79,11 +92,13 @@ def _set_reservation(msg_type: MessageType, user: HttpUser, submission: Submissi
         values.pop("EndTime", None)
     elif "StartTime" in values and before.get("EndTime"):  # Otherwise the end would move along with the start.
         values.setdefault("EndTime", before["EndTime"])
+    if "TRES" in values:
+        values["TRES"] = to_tres_list(values["TRES"])
     if "Flags" in values:
         values["Flags"] = _flag_edits(before.get("Flags", ""), values["Flags"])
     for key in values.keys() & {"Users", "Groups", "Accounts"}:
         values[key] = _access_list_edits(before.get(key, ""), values[key])
-    user.ask(msg_type, parse_reservation([Pair(*item) for item in values.items()]))
+    _send(user, msg_type, parse_reservation([Pair(*item) for item in values.items()]))
 
 
 def _flag_edits(before: str, after: str) -> str:
@@ -118,7 +133,7 @@ _RESERVATION_FIELDS = (
     Field("Flags", "MAINT,IGNORE_JOBS"),
     Field("Comment"),
     *(Field(name, is_advanced=True) for name in ("Groups", "PartitionName", "Features", "CoreCnt", "Licenses")),
-    Field("TRES", "gres/gpu=2", is_advanced=True),
+    Field("TRES", "gpus=2", is_advanced=True),
 )
 FORMS = {
     "drain-nodes": AdminForm(
