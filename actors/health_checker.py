@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.bridge.jobs.copies import summarize_single_copies
+from flurm.bridge.jobs.single_copies import summarize_single_copies
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.health import describe_node_outage, with_stuck_actors
 from flurm.controller.mailbox_depth import overloaded_mailboxes
@@ -175,4 +175,4 @@ def _count_jobs(cluster: Cluster) -> dict[str, int]:
 
 def _single_copies(cluster: Cluster | None) -> dict[str, object] | None:
     single = summarize_single_copies(cluster) if cluster else None
-    return msgspec.structs.asdict(single) if single and single.jobs else None
+    return msgspec.to_builtins(single) if single and single.jobs else None

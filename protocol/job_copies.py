@@ -118,9 +118,11 @@ class CopyReport(msgspec.Struct, Request[None], omit_defaults=True):
     single: _Count
     reason: _Text
     job_ids: Annotated[list[_Count], msgspec.Meta(max_length=MAX_NAMED_JOBS)] = []
-    """The latest of the single ones."""
+    """Some of the single ones. A controller of 0.5.0 accepts no more than these."""
     held: Annotated[list[JobFiles], msgspec.Meta(max_length=MAX_REPORTED)] = []
     """Copies that it has of the directories of unfinished jobs, whose own nodes are down or gone."""
+    more_job_ids: Annotated[list[_Count], msgspec.Meta(max_length=MAX_REPORTED)] = []
+    """Further single ones."""
 
 
 class SendAgain(msgspec.Struct, Request[bytes]):
@@ -207,13 +209,26 @@ class GetJobCopies(msgspec.Struct, Request[JobCopies]):
     job_id: int
 
 
+class JobGroup(msgspec.Struct, frozen=True):
+    """A job, some tasks of an array, or a range of purged jobs, which have no name."""
+
+    job_id: int
+    """The ID of the first."""
+    label: str
+    """The IDs as users know them: `12`, `12_[0-7]` or `12-19`."""
+    name: str = ""
+    count: int = 1
+
+
 class SingleCopies(msgspec.Struct, frozen=True):
     """The number of jobs whose newest files are on only one machine, and some of the reasons."""
 
     jobs: int = 0
     reasons: list[str] = []
     job_ids: list[int] = []
-    """The latest of those jobs."""
+    """The first job of each of the first groups."""
+    groups: list[JobGroup] = []
+    """Those jobs, as far as they can be listed. A controller of 0.5.0 sends none."""
 
 
 class CountSingleCopies(msgspec.Struct, Request[SingleCopies]):

@@ -19,7 +19,7 @@ from flurm.bridge import (
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.jobs import copies, names, retained_jobs, run_history, waits
+from flurm.bridge.jobs import copies, names, retained_jobs, run_history, single_copies, waits
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol import extensions, job_copies
@@ -71,7 +71,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     job_copies.FindHolders: copies.find_holders,
     job_copies.CopyReport: copies.handle_report,
     job_copies.GetJobCopies: copies.job_copies,
-    job_copies.CountSingleCopies: copies.count_single_copies,
+    job_copies.CountSingleCopies: single_copies.count_single_copies,
     extensions.ListQuotas: quotas.show_quotas,
     QuotaRequest: quotas.set_quota,
     extensions.LoginAudit: tokens.audit_login,

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
 from flurm.cli import job_commands
 from flurm.client import forecasts, jobs, tolerance
@@ -94,7 +95,7 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
         with suppress(CommandError, RpcError):  # The controller is Slurm's.
             if (single := get_single()).jobs:
-                result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons, "job_ids": single.job_ids}
+                result["single_copies"] = msgspec.to_builtins(single)
             if full := get_full():
                 result["full_disks"] = full
             if damaged := get_damaged():

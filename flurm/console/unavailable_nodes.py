@@ -5,11 +5,14 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
+import msgspec
+
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from flurm.core.select.node_names import compress
 from flurm.util.terminal_text import inflect, sanitize_text
+from protocol.job_copies import JobGroup, SingleCopies
 
 MAX_GROUPS, MAX_NAMES, MAX_REASON_CHARS = 10, 16, 300
 
@@ -81,12 +84,18 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     for name, text in islice((status.get("leftovers") or {}).items(), MAX_NAMES):
         yield "memory", sanitize_text(f"node {name}: ended jobs have left files that only their owners delete: {text}")
     if single := status.get("single_copies"):
-        jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
-        job_ids = [*map(str, single.get("job_ids", ()))]
-        named = f": {', '.join(job_ids)}{' and more' if len(job_ids) < single['jobs'] else ''}" if job_ids else ""
-        yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])}){named}")
+        yield "copies", sanitize_text(_format_single_copies(msgspec.convert(single, SingleCopies)))
     if summary.get("drained"):
         yield "note", "after the repair, an administrator runs `flurm resume NODE`"
+
+
+def _format_single_copies(single: SingleCopies) -> str:
+    jobs = "1 job has" if single.jobs == 1 else f"{single.jobs:,} jobs have"
+    text = f"{jobs} files on only one machine ({'; '.join(single.reasons)})"
+    if not (groups := single.groups or [JobGroup(job_id, str(job_id)) for job_id in single.job_ids]):
+        return text
+    names = ", ".join(f"{group.label} {group.name}".rstrip() for group in groups)
+    return f"{text}: {names}{' and more' if sum(group.count for group in groups) < single.jobs else ''}"
 
 
 def _format_names(names: list[str], count: int) -> str:

@@ -16,7 +16,7 @@ from flurm.bridge import authorization, requests
 from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.bridge.context import Context
 from flurm.bridge.info.job_filter import is_hidden
-from flurm.bridge.jobs.copies import summarize_for_caller
+from flurm.bridge.jobs.single_copies import summarize_for_caller
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.tracing.spans import Span
 from flurm.core.outcome import is_operator
@@ -145,7 +145,7 @@ class Viewer:
             name: value for name, value in health.items() if name not in _NODE_HEALTH_KEYS or self.can_see_nodes()
         }
         if result.get("single_copies"):
-            result["single_copies"] = msgspec.structs.asdict(summarize_for_caller(self.context))
+            result["single_copies"] = msgspec.to_builtins(summarize_for_caller(self.context))
         if "failing" in result:
             result["failing"] = dict.fromkeys(result["failing"], "see flurm status and the log")
         return result | {name: text for name, text in _REDACTED_FAILURES.items() if name in result}

@@ -4,9 +4,7 @@ import posixpath
 import zlib
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
-from flurm.bridge.authorization import is_hidden_from_caller, may_see_job
+from flurm.bridge.authorization import may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
@@ -17,11 +15,8 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.fault_tolerance import RunCause
 from protocol import job_copies as wire
-from protocol.constants import PrivateData
 from protocol.errno import Errno
 from protocol.extensions import encode_reply
-
-MAX_REASONS = 3
 
 
 def list_holders(cluster: Cluster, request: wire.FindHolders) -> wire.Holders:
@@ -61,7 +56,7 @@ def handle_report(report: wire.CopyReport, context: Context) -> RpcResponse | Ac
         if (job := cluster.jobs.get(item.job_id)) and (job.script.job_dir or "").endswith(f"/{item.name}")
     )  # fmt: skip
     directories += tuple(pair for files in report.held for pair in _adopt_holder(cluster, report.node, files))
-    count = CopyCount(report.jobs, report.single, report.reason, tuple(report.job_ids))
+    count = CopyCount(report.jobs, report.single, report.reason, (*report.job_ids, *report.more_job_ids))
     if not directories and count == cluster.copy_counts.get(report.node, CopyCount()):
         return Done()
     return to_job_manager(RecordCopies(report.node, directories, count, now_s=context.now_s))
@@ -100,26 +95,3 @@ def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:
     runs = {run.number: list(run.nodes) for run in job.runs if not (run.found_no_room and len(run.nodes) == 1)}
     lost = [run.number for run in job.runs if run.cause is RunCause.NODE_FAILURE]
     return encode_reply(wire.JobCopies(places, runs, lost))
-
-
-def summarize_single_copies(cluster: Cluster) -> wire.SingleCopies:
-    """Return the number of jobs with only one copy, for `flurm status`."""
-    counts = copies.count_single_copies(cluster)
-    reasons = [f"{count.single} on {name}: {count.reason}" for name, count in counts.items()]
-    job_ids = sorted({job_id for count in counts.values() for job_id in count.job_ids})
-    # Each node of a job counts it, so the counts add up only as far as the jobs are not named.
-    unnamed = sum(count.single - len(count.job_ids) for count in counts.values())
-    return wire.SingleCopies(len(job_ids) + unnamed, reasons[:MAX_REASONS], job_ids[-wire.MAX_NAMED_JOBS :])
-
-
-def count_single_copies(request: wire.CountSingleCopies, context: Context) -> RpcResponse:
-    """Answer with `summarize_single_copies`, which names only the jobs that the caller may see."""
-    return encode_reply(summarize_for_caller(context))
-
-
-def summarize_for_caller(context: Context) -> wire.SingleCopies:
-    """Return the summary without the jobs that are hidden from the caller. A purged job has no known owner."""
-    single, jobs = summarize_single_copies(context.cluster), context.cluster.jobs
-    sees_all = not is_hidden_from_caller(context, PrivateData.JOBS)
-    visible = [each for each in single.job_ids if sees_all or (each in jobs and may_see_job(context, jobs[each]))]
-    return replace(single, job_ids=visible)

@@ -29,4 +29,4 @@ class CopyCount(Record, frozen=True):
     single: int = 0
     reason: str = ""
     job_ids: tuple[int, ...] = ()
-    """The latest of those jobs."""
+    """Those jobs, as far as a report has room for them."""

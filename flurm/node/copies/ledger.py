@@ -6,7 +6,7 @@ scheduled by the monotonic clock. `Ledger` does no I/O except on these records, 
 
 import contextlib
 import errno
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -247,11 +247,13 @@ class Ledger:
                 directories.append(report)
         are_all_up = all(map(self._is_up, self._holder_counts))
         doubtful = (self.copies[key] for key in (sorted({*self._open, *self._troubled}) if are_all_up else self.copies))
-        reasons = self.held_alone | {copy.job_id: text for copy in doubtful if (text := self._why_single(copy, now_s))}
+        singles = [(copy, text) for copy in doubtful if (text := self._why_single(copy, now_s))]
+        reasons = self.held_alone | {copy.job_id: text for copy, text in singles}
         reason = max(reasons.items(), default=(0, ""))[1][: wire.MAX_TEXT_CHARS]
-        jobs, named = len(self._job_counts) + len(self.held_alone), sorted(reasons)[-wire.MAX_NAMED_JOBS :]
-        held = self.held_for_others[: wire.MAX_REPORTED]
-        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], jobs, len(reasons), reason, named, held)
+        jobs, held = len(self._job_counts) + len(self.held_alone), self.held_for_others[: wire.MAX_REPORTED]
+        named = _choose_reported_jobs(reasons, {copy.job_id: copy.name for copy, _ in singles})
+        first, more = named[: wire.MAX_NAMED_JOBS], named[wire.MAX_NAMED_JOBS :]
+        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], jobs, len(reasons), reason, first, held, more)
 
     def note_reported(self, report: wire.CopyReport, now_s: float) -> None:
         """Note that a controller has a report."""
@@ -334,6 +336,19 @@ class Ledger:
             else:
                 self._directory.mkdir(0o700, exist_ok=True)
                 spool.write_record(self._directory, key, msgspec.to_builtins(copy))
+
+
+def _choose_reported_jobs(job_ids: Iterable[int], copy_names: dict[int, str]) -> list[int]:
+    """Return as many jobs as a report has room for. Every job and array comes before the further tasks of any array."""
+    by_array = defaultdict[str | int, list[int]](list)
+    for job_id in sorted(job_ids):
+        name = copy_names.get(job_id, "")
+        by_array[name.partition("_")[0] if is_array_task(name) else job_id].append(job_id)
+    firsts = [members[0] for members in by_array.values()]
+    further = [job_id for members in by_array.values() for job_id in members[1:]]
+    if len(firsts) > wire.MAX_REPORTED:  # The arrays of other nodes are unknown here, so keep what lies around them.
+        del firsts[wire.MAX_REPORTED // 2 : -wire.MAX_REPORTED // 2]
+    return [*firsts, *further][: wire.MAX_REPORTED]
 
 
 def load_copies(spool_dir: Path) -> Iterator[AnyCopy]:

@@ -6,17 +6,19 @@ from typing import Any
 import anyio.to_thread
 import msgspec
 
-from flurm.bridge.jobs.copies import summarize_for_caller
+from flurm.bridge.jobs.single_copies import summarize_for_caller
 from flurm.client import tolerance
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.controller.environment import ControllerSystem
+from flurm.core.records.cluster import Cluster
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import rows
 from flurm.web.pages.request import PageRequest
 from flurm.web.viewer import has_hidden_partitions
 from protocol.auth import Identity
 from protocol.extensions import GetFaultTolerance
+from protocol.job_copies import JobGroup
 
 TTL_S, MAX_WAIT_S = 3.0, 1.0
 
@@ -47,12 +49,15 @@ def view(page: PageRequest) -> dict[str, Any]:
         "failover": failover,
         "survives_failure": bool(known and known["failures"] and not known["failed"]),
         "single_copies": single if sees_all_nodes and single.jobs else None,
-        "single_jobs": [
-            (job_id, (job := context.cluster.jobs.get(job_id)) and rows.JobRow(job, context))
-            for job_id in single.job_ids
-        ],
-        "has_more_single_jobs": len(single.job_ids) < single.jobs,
+        "single_jobs": [(group, _url_of(group, context.cluster)) for group in single.groups],
+        "has_more_single_jobs": sum(group.count for group in single.groups) < single.jobs,
     }
+
+
+def _url_of(group: JobGroup, cluster: Cluster) -> str | None:
+    if (job := cluster.jobs.get(group.job_id)) is None:
+        return None
+    return f"/arrays/{job.array.job_id}" if job.array and group.count > 1 else rows.job_url(job)
 
 
 def _ask_leader(system: ControllerSystem) -> dict[str, Any] | None:

@@ -165,10 +165,10 @@ def test_holder_without_room_is_passed_over_and_a_job_without_a_copy_is_counted(
     try:
         job = project.submit("--sync --nodelist node1 sh resume.sh 0")
         wait_until(
-            lambda: re.search(rf"on only one machine .*no room.*: .*\b{job}$", project.check("flurm status"), re.M),
+            lambda: re.search(rf"only one machine .*no room.*: .*\b{job} \S+$", project.check("flurm status"), re.M),
             TIMEOUT_S / 4,
         )
-        assert re.search(rf"(?m)on only one machine .*\b{job}$", lab.controller.run("flurm status").stdout)
+        assert re.search(rf"(?m)on only one machine .*\b{job} \S+$", lab.controller.run("flurm status").stdout)
         assert "no room" in lab.wait_for(f"flurm show {job}", "JobDirCopy=None Of=node1")
         lab.node("node3").check(f"umount {STORE}")
         lab.wait_for(f"flurm show {job}", "JobDirCopy=node3")

@@ -56,6 +56,16 @@ def test_first_page_names_a_job_whose_only_copy_is_on_a_node_that_is_down(web_ui
     )
 
 
+def test_first_page_folds_an_array_with_one_copy_and_shows_its_name_as_text(web_ui):
+    lab = SharedLab()
+    lab.sbatch(ALICE, name="<b>sweep", array_inx="0-2")
+    started = tuple(lab.cycle())
+    lab.cluster = lab.cluster.with_(copy_counts=Map(n1=CopyCount(3, 3, "no room", started)))
+    web_ui.show(lab)
+    page = WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/")
+    assert '<a href="/arrays/1">1_[0-2] &lt;b&gt;sweep</a>.' in page.html
+
+
 def test_first_page_does_not_name_a_private_job_with_one_copy(web_ui):
     lab = SharedLab()
     lab.config = replace(lab.config, private_data=("jobs",))

@@ -6,11 +6,11 @@ import pytest
 
 from flurm.node import spool
 from flurm.node.copies import durability
-from flurm.node.copies.ledger import AWAY_S, RECORDS_DIR, UNREACHABLE_S, Ledger, Round
+from flurm.node.copies.ledger import AWAY_S, LATE_S, RECORDS_DIR, UNREACHABLE_S, Ledger, Round
 from flurm.node.copies.states import BEHIND_S, Committed, Deleted, Ending, Looked, Stage, Stopped, advance
 from flurm.node.daemon.messages import StepLaunched
 from flurm.node.output_records import MAX_RECORDS
-from protocol.job_copies import BEHIND, Holder, SendAgain
+from protocol.job_copies import BEHIND, MAX_NAMED_JOBS, MAX_REPORTED, Holder, SendAgain
 
 NAME, CLEAN = "job-7-abcdef", Ending(5, is_clean=True)
 
@@ -127,6 +127,23 @@ def test_finished_copy_with_a_problem_stays_counted_until_it_is_deleted(ledger, 
     ledger.finish(Round(copy, Deleted()), 4)
     report = ledger.build_report("n1", 4)
     assert (ledger.holders_in_use(), report.jobs, report.single) == ([], 0, 0)
+
+
+def test_sweep_leaves_room_in_the_report_for_the_jobs_before_and_after_it(tmp_path):
+    (ledger := Ledger(tmp_path)).note_holders([], 0)
+    tasks = {10 + task: f"10_{task}" for task in range(MAX_REPORTED + 100)}
+    for job_id, label in (tasks | {1: "1", 5000: "5000"}).items():
+        ledger.note_launch(StepLaunched(job_id, 0, False, 1000, label, f"job-{label}-abcdef", "0" * 64, rank=0), 0)
+        ledger.note_launch(StepLaunched(job_id, 0, True, 1000, label, "", "", rank=None), 0)
+    report = ledger.build_report("n1", LATE_S + 1)
+    assert (report.single, report.job_ids[:3]) == (len(tasks) + 2, [1, 10, 5000])
+    assert (len(report.job_ids), len({*report.job_ids, *report.more_job_ids})) == (MAX_NAMED_JOBS, MAX_REPORTED)
+
+
+def test_holder_reports_the_oldest_and_the_newest_jobs_of_a_lost_node(ledger):
+    ledger.held_alone = dict.fromkeys(range(100, 100 + 3 * MAX_REPORTED), "n3 is down")
+    report = ledger.build_report("n1", 1)
+    assert (report.job_ids[0], report.more_job_ids[-1]) == (100, 99 + 3 * MAX_REPORTED)
 
 
 def test_job_that_ends_during_a_round_gets_another(ledger):

@@ -5,7 +5,8 @@ from immutables import Map
 
 from flurm.bridge.context import Context
 from flurm.bridge.extensions import forward_data
-from flurm.bridge.jobs.copies import handle_report, summarize_single_copies
+from flurm.bridge.jobs.copies import handle_report
+from flurm.bridge.jobs.single_copies import summarize_single_copies
 from flurm.core import commands as c
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, Reason
@@ -19,6 +20,7 @@ from protocol.job_copies import (
     GetJobCopies,
     JobCopies,
     JobFiles,
+    JobGroup,
     SingleCopies,
     directory_copy_name,
 )
@@ -164,7 +166,7 @@ def test_job_that_two_nodes_report_as_single_counts_once_until_they_leave_the_cl
         n1=CopyCount(3, 2, "no room", (4, 5)), n2=CopyCount(9, 9, "n3 is down", (5,)), gone=CopyCount(1, 1, "", (6,))
     )
     single = summarize_single_copies(lab.cluster.with_(copy_counts=counts))
-    assert single == SingleCopies(10, ["2 on n1: no room", "9 on n2: n3 is down"], [4, 5])
+    assert single == SingleCopies(10, ["2 on n1: no room", "9 on n2: n3 is down"], [4], [JobGroup(4, "4-5", count=2)])
 
 
 @pytest.mark.parametrize(
