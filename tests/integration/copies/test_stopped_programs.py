@@ -107,6 +107,7 @@ def lose_node(lab, trials, pool):
     lab.controller.check("flurm scontrol update NodeName=node2,node3 State=RESUME")
     for trial in trials:
         trial.wait_for(trial.find_copied_step)
+    lab.controller.check("flurm scontrol update NodeName=node1 State=DRAIN Reason=test")  # It gets no other trial.
     lab.power_off("node1")
     return {trial: pool.submit(trial.finish) for trial in trials}
 
