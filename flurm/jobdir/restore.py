@@ -30,7 +30,7 @@ from flurm.trees.walking import Tree, is_venv_link
 from flurm.unpacking import verdict_records
 from flurm.unpacking.earlier_files import SetAside
 from flurm.unpacking.filling import record_originals
-from flurm.util.disk_space import room_for
+from flurm.util.disk_space import MIN_FREE_BYTES, NoRoomError, free_bytes, room_for
 from flurm.util.terminal_text import sanitize_text
 from protocol import job_directory as names
 
@@ -121,8 +121,12 @@ class Restorer:
             start_afresh()
         left_out = {*self._kept, *_list_outputs(choice)} - {names.MANIFEST_NAME, names.INHERITED_NAME}
         restore = Restore(source, root, left_out, is_doubted=self._search.is_doubted)
-        with room_for(root, self._clear(restore)):
-            restore.write()
+        try:
+            with room_for(root, self._clear(restore)):
+                restore.write()
+        except NoRoomError:  # The next attempt needs no room for the whole files, and the rest must not take any.
+            needed_bytes = restore.clear() + MIN_FREE_BYTES
+            raise NoRoomError(root, free_bytes(root), needed_bytes) from None
         restore.protect()
         if choice.copy is None:
             mend()

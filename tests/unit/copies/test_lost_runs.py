@@ -13,6 +13,7 @@ from flurm.trees.instants.verdict import Evidence, Write
 from flurm.trees.writing import Writer
 from flurm.unpacking import earlier_files, verdict_records
 from flurm.unpacking.watch_records import RecordFile
+from flurm.util.disk_space import MIN_FREE_BYTES, NoRoomError
 from protocol.job_copies import BEHIND
 from tests.support.copies import contents, write
 from tests.support.directories import Directories
@@ -212,6 +213,22 @@ def test_restore_can_be_interrupted_at_any_step(job, monkeypatch, step):
         job.start("n1")
     assert job.start("n1")[0] == whole | {"output": b"1\n"}
     assert list_set_aside(job, "n1") == {f"run-1/{path}": data for path, data in later.items()}
+
+
+def test_restore_that_fills_the_disk_frees_its_unfinished_file_and_then_needs_only_the_rest(job, monkeypatch):
+    def fill_up(writer, entry, offset, data, write=Writer.write):
+        write(writer, entry, offset, data[:1] if entry.path == "z" else data)
+        if entry.path == "z":
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    write(job.path("n1"), {"z": SECOND})
+    job.copy("n1", "n2")
+    job.off.add("n1")
+    with monkeypatch.context() as patch, pytest.raises(NoRoomError) as raised:
+        patch.setattr(Writer, "write", fill_up)
+        job.start("n3")
+    assert raised.value.needed == len(SECOND) + MIN_FREE_BYTES and not (job.path("n3") / "z").exists()
+    assert job.start("n3")[0] == {"model": FIRST, "z": SECOND}
 
 
 def test_restore_turns_to_another_holder_when_one_fails(job, monkeypatch):
