@@ -141,7 +141,7 @@ PARTS = {
     ),
     "recovery": SuitePart("job retries, fencing, stalls, quarantine and failure history", 7, "fault_tolerance"),
     "training": SuitePart(
-        "torchrun, Accelerate, Ray and Snakemake; training under power loss and other faults", 15, "training"
+        "torchrun, Accelerate, Ray and Snakemake; training under power loss and other faults", 30, "training"
     ),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",

@@ -15,7 +15,9 @@ from tests.support.hosts.network import Network, needs_hosts
 from tests.support.training.cases import CASES, EXPORTED, PAIRWISE_CASES, PROGRAMS, Ending, Wrapper
 from tests.support.training.lab import TrainingLab
 from tests.support.training.runs import Matrix, parse_runs
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
+
+LAB_CASES = {"pytorch-srun-pause", "torchrun-uv-cancel"}
 
 
 def test_table_covers_every_pair_of_program_wrapper_and_ending():
@@ -26,7 +28,10 @@ def test_table_covers_every_pair_of_program_wrapper_and_ending():
 
 
 def with_marks(case):
-    return pytest.param(case, id=str(case), marks=[needs_podman] if case.wrapper is Wrapper.CONTAINER else [])
+    marks = [needs_podman] if case.wrapper is Wrapper.CONTAINER else []
+    if str(case) in LAB_CASES:
+        marks.append(in_lab)
+    return pytest.param(case, id=str(case), marks=marks)
 
 
 @pytest.fixture(scope="module")
