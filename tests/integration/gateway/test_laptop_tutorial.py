@@ -11,7 +11,7 @@ from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.transcripts import read_section
 from tests.support.waiting import wait_until
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, needs_micromamba, sessions.needs_ssh]
 STEP = re.compile(r"^(\w+)@(\w+)[#$] (.*)\n((?:(?!\w+@|```).*\n)*)", re.M)
@@ -28,6 +28,7 @@ def follow_steps(steps, hosts):
             pasted[re.sub(r"--code \S+", "--code CODE", output.strip())] = output.strip()
 
 
+@in_lab("docs/user-guide/laptop.md")
 @pytest.mark.timeout(900)
 def test_tutorial_works_and_its_notebook_outlives_a_controller():
     text = read_section("docs/user-guide/laptop.md", "Tutorial")

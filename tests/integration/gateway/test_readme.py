@@ -8,7 +8,7 @@ from tests.support.hosts.named_users import check_as, install_accounts
 from tests.support.hosts.network import JoinCommands, Network, needs_hosts
 from tests.support.hosts.project import LINK_PYTHON, Project
 from tests.support.transcripts import read_section
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall]
 STEPS = re.findall(r"(?m)^\w+@(\w+)[#$] (.*)", read_section("README.md", "A GPU lab"))
@@ -42,6 +42,7 @@ def build_cluster(network):
     return hosts["one"]
 
 
+@in_lab("README.md#a-gpu-lab")
 def test_new_user_trains_fetches_and_sweeps_from_a_laptop():
     with Network(has_slurm=False) as network:
         host = build_cluster(network)

@@ -13,7 +13,7 @@ from tests.support.hosts.named_users import check_as, install_accounts
 from tests.support.hosts.network import TIMEOUT_S, Host, JoinCommands, Network, needs_hosts
 from tests.support.transcripts import ROOT
 from tests.support.waiting import wait_until
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(900)]
 STEP = re.compile(r"^(\w+)@(\w+)[#$] (.*)\n((?:(?!\w+@|```).*\n)*)", re.M)
@@ -56,6 +56,7 @@ def check_slurm_clients(host: Host) -> None:
     assert "before|COMPLETED" in host.check("sacct -XPo jobname,state", "alice").split()
 
 
+@in_lab("docs/getting-started/cluster.md")
 @needs_torch
 def test_tutorial_on_machines_with_different_uids():
     text = (ROOT / "docs/getting-started/cluster.md").read_text()

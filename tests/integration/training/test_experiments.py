@@ -13,7 +13,7 @@ from tests.support.hosts.network import Network, needs_hosts
 from tests.support.hosts.project import Project
 from tests.support.transcripts import ROOT
 from tests.support.venvs import WHEELS, needs_wheels, pyproject, write_wheel
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(1500)]
 PAGE = (ROOT / "docs/user-guide/experiments.md").read_text()
@@ -83,6 +83,7 @@ def follow_steps(project):
         assert [line for line in normalize(output) if line in expected] == expected, output
 
 
+@in_lab("docs/user-guide/experiments.md")
 def test_commands_work_with_a_small_package_in_place_of_pytorch(project, disk):
     """Each node would otherwise unpack several gigabytes."""
     write_wheel(disk / "wheels", "torch", "1")

@@ -11,7 +11,7 @@ from tests.support.hosts.project import Project
 from tests.support.hosts.rebooting_lab import RebootingLab, wait_for
 from tests.support.transcripts import ROOT
 from tests.support.waiting import wait_until
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, needs_torch, pytest.mark.timeout(900)]
 PAGE = (ROOT / "docs/user-guide/long-runs.md").read_text()
@@ -32,6 +32,7 @@ def wait_for_progress(project, run):
     wait_until(lambda: fetch_checkpoint() not in (before, ""), 60)
 
 
+@in_lab("docs/user-guide/long-runs.md")
 def test_run_that_is_paused_moved_and_continued_ends_with_the_weights_of_an_undisturbed_one():
     with Network(has_slurm=False) as network:
         lab, laptop = RebootingLab(network), add_laptop(network)
