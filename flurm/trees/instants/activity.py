@@ -156,7 +156,13 @@ class Activity:
 
         due_s = max(0, saves.rounds.next_file_due_s + offset_s)
         half_saved = [*saves.rounds.current] if due_s else []
-        return Evidence({path: describe(writing) for path, writing in writes.items()}, sorted(logs), half_saved, due_s)
+        return Evidence(
+            {path: describe(writing) for path, writing in writes.items()},
+            sorted(logs),
+            half_saved,
+            due_s,
+            saves.list_regrown(),
+        )
 
     def _note(self, event: Event) -> None:
         is_log = event.path in self._logs
@@ -172,6 +178,8 @@ class Activity:
             self._follow_appends(event, size)
         if not self._is_touch(event):
             self.saves.note(event, time.monotonic(), size)
+            if (writing := self.saves.open.get(event.path)) and writing.size_before and not writing.was_shorter:
+                writing.was_shorter = self._measure(event.path) < writing.size_before
         self.note_changed(event.path)
         self.disturbances += not is_log
         if event.kind in (Kind.WRITTEN, Kind.CLOSED) and len(self.written) < MAX_CHANGED_PATHS:

@@ -58,6 +58,8 @@ class Writing:
     is_new: bool = False
     size_before: int = 0
     """The size of the version that it replaces, if that was large."""
+    was_shorter: bool = False
+    """Whether it has been seen below that size, and so is not being overwritten where it lies."""
     size: int = 0
     access: Access = Access.WRITE
     role: Role = Role.SAVE
@@ -116,6 +118,11 @@ class Saves:
     def list_saves(self) -> dict[str, Writing]:
         """Return the files that are being saved."""
         return {path: writing for path, writing in self.open.items() if writing.role is Role.SAVE}
+
+    def list_regrown(self) -> list[str]:
+        """Return the large files of the last save if it had those of the save before, and each was truncated first."""
+        writings = map(self.finished.get, paths := [*self.rounds.current])
+        return paths if self.rounds.is_complete and all(each and each.was_shorter for each in writings) else []
 
     def find_phase(self, now_s: float) -> Phase:
         """Return the phase that the directory is in."""

@@ -76,6 +76,11 @@ class Rounds:
         self.current[path] = closed_s
         self.next_file_due_s = closed_s + self._expect_gap_s()
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether this round has had the same files as the last one."""
+        return [*self.current] == [path for path, _ in self._last]
+
     def _expect_gap_s(self) -> float:
         count = len(self.current)
         if count >= len(self._last) or [*self.current] != [path for path, _ in self._last[:count]]:

@@ -20,7 +20,7 @@ import msgspec
 
 from flurm.trees.instants.checkpoints import SHORTER, Checkpoints, looks_like_checkpoint, pattern_of
 from flurm.trees.instants.open_files import LARGE_BYTES, Access, Role, Timing, has_log_suffix, read_start, role_of
-from flurm.trees.listing import FILE, Entry, Verdict, is_within
+from flurm.trees.listing import FILE, SPARSE, Entry, Verdict, is_within
 from flurm.trees.walking import Tree
 
 TIMING = Timing()
@@ -49,6 +49,8 @@ class Evidence(msgspec.Struct, frozen=True):
     half_saved: list[str] = []
     """The files that a save has overwritten so far, if the save before it went on to others."""
     next_file_due_s: float = 0
+    regrown: list[str] = []
+    """The files of a save that has truncated, written and closed all that the save before it had."""
 
 
 class RunEnd(msgspec.Struct, frozen=True):
@@ -174,6 +176,8 @@ class _Examiner:
                 return True
             if checkpoint.paths != {file.path}:  # Its next file may have been about to be opened.
                 return False
+        if file.path in self._evidence.regrown and file.size == self._size_before(file) and not file.is_marked(SPARSE):
+            return True
         is_one_write = 0 < file.size < LARGE_BYTES and open_s < MOMENT_S
         return _was_renamed(file) or is_one_write or self._check_archive(file) is True
 

@@ -26,6 +26,8 @@ SEEDS = range(int(os.environ.get("FLURM_STOP_SEEDS", 15 if THOROUGH else 5)))
 ENDINGS = ["pause", "cancel", "kill", "lost node", "time limit"]
 WRAPPERS = ["exec {}", "{}\necho later line", "{} 2>&1 | tee train.log", "timeout 1h {}", "srun {}\necho later line"]
 CONCURRENT_TRIALS = 10
+JUST_CLOSED_S = 0.2
+"""A death so soon after a close may count as part of the save."""
 
 
 class Trial:
@@ -58,8 +60,7 @@ class Trial:
         time.sleep(self.delay_s)
         if self.ending == "kill":
             (pid,) = re.findall(r"pid (\d+)", self.lab.peek_at_output(self.node, job))
-            self.lab.node(self.node).check(f"kill -KILL {pid}", "alice")
-            return self.finish()
+            return self.finish(float(self.lab.node(self.node).check(f"date +%s.%N; kill -KILL {pid}", "alice")))
         stop = {"pause": "pause", "cancel": "cancel", "time limit": "scontrol update TimeLimit=1 JobId"}[self.ending]
         self.project.check(f"flurm {stop} {job}".replace("JobId ", "JobId="))
         self.wait_for(lambda: self.read_field("State") in ("PENDING", "CANCELLED", "TIMEOUT"))
@@ -69,12 +70,13 @@ class Trial:
         self.jobs = [*dict.fromkeys([job, self.project.check(f"flurm continue --parsable {options} {job}").strip()])]
         return self.finish()
 
-    def finish(self):
+    def finish(self, killed_s=0):
         copied_step = self.find_copied_step()
         self.wait_for(lambda: self.read_output().count("starting") == 2)
         self.project.run(f"flurm wait {self.jobs[-1]}")
         first_run = parse_runs(output := self.read_output())[0]
-        has_overwritten = self.style == "in-place" and first_run[-1].event == "saving"
+        is_in_save = first_run[-1].event == "saving" or killed_s - first_run[-1].time_s < JUST_CLOSED_S
+        has_overwritten = self.style == "in-place" and is_in_save
         needs_copy = self.ending == "lost node" or (self.ending == "kill" and has_overwritten)
         return output, copied_step if needs_copy else newest_step(first_run, "saved")
 

@@ -70,6 +70,21 @@ def test_whole_archive_a_short_note_and_a_log_survive_a_death(tree, files):
     assert Run(tree).write(files).end(dies=True).verdict.cut == []
 
 
+@pytest.mark.parametrize(
+    ("mode", "names", "data", "is_whole"),
+    [("wb", "ab", WHOLE, True), ("r+b", "ab", WHOLE, False), ("wb", "a", WHOLE, False), ("wb", "ab", WHOLE[1:], False)],
+    ids=["regrown", "not truncated", "first file only", "a byte short"],
+)
+def test_save_that_has_grown_back_to_its_size_survives_a_death(tree, mode, names, data, is_whole):
+    run = Run(tree).write({"a.pt": WHOLE, "b.pt": WHOLE})
+    for name in names:
+        with (tree / f"{name}.pt").open(mode, buffering=0) as file:
+            for part in (data[:9], data[9:]):
+                file.write(part)
+                run.activity.read_events()
+    assert (run.end(dies=True).verdict.cut == []) == is_whole
+
+
 def test_first_checkpoint_is_whole_if_the_next_was_begun_before_a_death(tree):
     run = Run(tree).write({"ckpt-1/model.pt": WHOLE})
     time.sleep(0.02)  # The times of files are coarse.
