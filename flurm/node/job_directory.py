@@ -110,7 +110,7 @@ def record(spool_dir: Path, plan: StepPlan) -> None:
         (spool_dir / RECORDS_DIR).mkdir(0o700, exist_ok=True)
         owner = {"uid": plan["uid"], "user": plan["user"], "gid": plan["gid"], "gids": plan["gids"]}
         save(spool_dir, owner | {"job_id": plan["job_id"], "path": code["directory"], "ended_s": None})
-        if plan["run"]["number"] and (paths := output_records.load_paths(spool_dir, plan["job_id"])):
+        if plan["run"].get("number") and (paths := output_records.load_paths(spool_dir, plan["job_id"])):
             code["earlier_outputs"] = [str(Path(paths["work_dir"], paths[name])) for name in ("stdout", "stderr")]
 
 

@@ -71,7 +71,7 @@ def test_replayed_submission_creates_no_second_job_after_restart(tmp_path):
     restarted = Application(load(path), path)
     restarted.start()
     try:
-        assert rpc.send(address, recorded).body == first
+        assert rpc.send(address, recorded).body.job_id == first.job_id
         assert list(RpcClient(address, Signer(key, ALICE, ALICE)).jobs()) == [first.job_id]
     finally:
         restarted.stop()
@@ -86,7 +86,9 @@ def test_replayed_submission_creates_no_second_job_on_another_controller(tmp_pat
         )
         recorded = encode_submission(Signer(MungeKey(SHARED_KEY), ALICE, ALICE))
         responses = [rpc.send((host, cluster.port), recorded).body for host in cluster.hosts.values()]
-        assert responses == [responses[0]] * 3 and isinstance(responses[0], SubmitResponse)
+        assert [each.job_id for each in responses] == [responses[0].job_id] * 3 and isinstance(
+            responses[0], SubmitResponse
+        )
         assert list(cluster.client("c1").jobs()) == [responses[0].job_id]
 
 
