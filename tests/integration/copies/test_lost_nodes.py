@@ -92,7 +92,7 @@ def test_job_resumes_after_each_loss_and_an_old_directory_is_set_aside(lab, proj
         f"run 1 on {second} finds step0 in resume.sh state train.py",
         f"run 2 on {first} finds step1 in resume.sh state train.py",
     ]
-    assert lab.node(first).check(f"cat flurm-jobs/job-{job}-*/.flurm-earlier/run-1/state", "alice") == "step0\n"
+    assert project.check(f"flurm cp {job}:.flurm-earlier . && cat .flurm-earlier/run-1/state") == "step0\n"
     assert f"restored the job's directory on {second} from the copy on" in project.check(f"flurm logs {job}")
 
 
@@ -121,9 +121,9 @@ def test_job_that_returns_to_its_rebooted_node_finds_a_whole_checkpoint(lab, pro
     lab.power_off("node1")
     lab.power_on()
     assert finish(lab, job)[1:] == ["run 1 on node1 finds step0 in resume.sh state train.py"]
-    earlier = lab.node("node1").run(f"cat flurm-jobs/job-{job}-*/.flurm-earlier/run-1/state", "alice")
+    earlier = project.run(f"flurm cp {job}:.flurm-earlier . && cat .flurm-earlier/run-1/state")
     assert earlier.stdout == ("st" if is_saving else "")
-    assert ("restored the job's directory on node1" in project.check(f"flurm logs {job}")) == is_saving
+    assert "restored the job's directory on node1" in project.check(f"flurm logs {job}")
 
 
 def test_each_rank_finds_its_own_files_when_the_first_node_is_lost(lab, project):
