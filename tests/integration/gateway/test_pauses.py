@@ -76,6 +76,7 @@ def test_reboot_is_refused_without_a_service_and_if_it_ends_the_majority(lab):
 
 
 def test_drain_lists_the_job_that_it_may_not_move(lab, project):
+    project.check('until [ -z "$(flurm squeue -h -t completing)" ]; do sleep 1; done')  # A cancelled job still saves.
     job, node = start_counting(project, "")
     (awaited,) = json.loads(lab.first.check(f"flurm drain {node} --move --json; flurm resume {node}"))["jobs"]
     assert (awaited["job"], awaited["user"], awaited["is_stopping"]) == (job, "alice", False)
