@@ -91,6 +91,7 @@ def test_results_survive_a_power_cut_that_drops_unsynced_data(lab, project):
     lab.power_on(before_start=loop_disk.ATTACH)
     assert node.check("stat -c %s /mnt/alice/unsynced") == "0\n"
     assert project.check(f"flurm cp {job}:model . && flurm logs {job} | sha256sum --check") == "model: OK\n"
+    project.check(f"flurm clean {job}")  # Its disk does not return, so `flurm status` would name it in later tests.
     lab.power_off("node1")
 
 
