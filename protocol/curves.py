@@ -31,7 +31,7 @@ class Bucket(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class StepCounter(msgspec.Struct):
-    """What `protocol.curve_steps` remembers of a curve's steps. A point's position is its step plus `offset`."""
+    """The state of `protocol.curve_steps` for one curve. A point's position is its step plus `offset`."""
 
     step: float
     epoch: float | None

@@ -228,7 +228,7 @@ class SingleCopies(msgspec.Struct, frozen=True):
     job_ids: list[int] = []
     """The first job of each of the first groups."""
     groups: list[JobGroup] = []
-    """Those jobs, as far as they can be listed. A controller of 0.5.0 sends none."""
+    """The jobs with one copy, as far as they can be listed. A controller of 0.5.0 sends none."""
 
 
 class CountSingleCopies(msgspec.Struct, Request[SingleCopies]):

@@ -40,7 +40,7 @@ _TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN, errno.ENOENT, DAMAGED)
 
 
 class Filling(NamedTuple):
-    """What the unpacker does for a restore."""
+    """The unpacker's callbacks for the steps of a restore."""
 
     begin: Callable[[], None]
     """Marks the directory as unfinished."""
@@ -48,7 +48,7 @@ class Filling(NamedTuple):
     """Writes the snapshot and the inputs."""
     keep: Callable[[], None]
     """Completes the directory that this node has, as for a job without copies."""
-    mend: Callable[[], None]
+    write_manifest: Callable[[], None]
     """Writes the manifest, which only a copy brings along."""
 
 
@@ -101,7 +101,7 @@ class Restorer:
         deadline_s, start_afresh = None, cache(lambda: self._start_afresh(filling))
         while True:
             try:
-                return self._restore(choice, start_afresh, filling.mend)
+                return self._restore(choice, start_afresh, filling.write_manifest)
             except CopyError as error:
                 deadline_s = deadline_s or time.monotonic() + HOLDER_TIMEOUT_S
                 if error.number not in _TRANSIENT or time.monotonic() > deadline_s:
@@ -111,7 +111,7 @@ class Restorer:
             time.sleep(RETRY_DELAY_S)
             choice = self._search.choose_again(choice)
 
-    def _restore(self, choice: Located, start_afresh: Callable[[], None], mend: Callable[[], None]) -> str:
+    def _restore(self, choice: Located, start_afresh: Callable[[], None], write_manifest: Callable[[], None]) -> str:
         source, root = _open_restorable(choice), str(self._directory)
         omitted, originals = list[Entry](), list[str]()
         for entry in source.entries():
@@ -129,7 +129,7 @@ class Restorer:
             raise NoRoomError(root, free_bytes(root), needed_bytes) from None
         restore.protect()
         if choice.copy is None:
-            mend()
+            write_manifest()
         if not lacks_originals:
             record_originals(root, originals)
         lacking = [entry for entry in omitted if entry.target not in ("", names.CACHE_REASON)][:MAX_NAMED]

@@ -92,7 +92,7 @@ def _prepare_later_run(
             begin=partial(write_marker, marker, RESTORING),
             fill=partial(fill_as, RESTORING),
             keep=partial(fill_as, previous),
-            mend=partial(fill_as, FILLED),
+            write_manifest=partial(fill_as, FILLED),
         )
         with inputs.removed_if_no_room() if inputs else contextlib.nullcontext():
             notice = open_restorer(previous).prepare(filling)

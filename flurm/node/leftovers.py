@@ -1,4 +1,4 @@
-"""What ended jobs have left in /dev/shm, where it takes memory from later ones. FLURM only reports it.
+"""The files that ended jobs have left in /dev/shm, which take memory from later jobs. FLURM only reports them.
 
 An entry counts if its owner has had a job on this node, and it is older than all of that user's running steps.
 """

@@ -30,7 +30,7 @@ NOT_FOUND_ADVICE = (
     "a program was not found; this job has the PATH of a login without a terminal, which skips most of ~/.bashrc, "
     "so set PATH in ~/.profile (or ~/.bash_profile if you have one) on the node, or in the job's script"
 )
-"""What a job with a login's environment is told after it has exited with the shell's status for a missing command."""
+"""The notice for a job with a login environment that exits with the shell's status for a missing command."""
 
 _MAX_OUTPUT_BYTES = 4 << 20
 """More than Linux accepts as a program's environment."""

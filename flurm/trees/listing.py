@@ -83,7 +83,7 @@ Piece = tuple[Entry, int, bytes | memoryview]
 
 
 class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What is unfinished in a directory whose run has ended (`flurm.trees.instants.verdict`)."""
+    """The unfinished save, if any, in a directory whose run has ended (`flurm.trees.instants.verdict`)."""
 
     cut: list[str] = []
     """The files and checkpoint directories of the save that the end has interrupted."""

@@ -130,7 +130,7 @@ class Found(msgspec.Struct):
     is_in_use: bool = False
     """Whether its job has a step there."""
     verdict: Verdict = Verdict()
-    """What the end of its last run has cut."""
+    """The verdict on the last save of the directory's last run."""
 
 
 class Size(msgspec.Struct):

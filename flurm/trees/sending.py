@@ -56,7 +56,7 @@ OnFailure = Callable[[Change, Exception], Entry | None]
 
 
 class _Moves(NamedTuple):
-    """What is needed to recognize the small files that some changes have only renamed."""
+    """The earlier entries and the inodes by which a small file is recognized after a rename."""
 
     departed: dict[tuple[int, int, int], Entry]
     """The earlier entries of the changed paths, by inode, size and digest."""

@@ -1,4 +1,4 @@
-"""What counts as the files of a job's directory, for its copy, its verdict and its restore."""
+"""The files that count as part of a job's directory, for its copy, its verdict and its restore."""
 
 import contextlib
 import json

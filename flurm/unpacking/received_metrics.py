@@ -33,7 +33,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 Inherited = dict[str, Received | None]
-"""What the earlier jobs of a series have received of the files that they changed, by path."""
+"""The versions that the earlier jobs of a series received of the files that they changed, by path."""
 
 
 def find_received(path: str, originals: Originals, inherited: Mapping[str, Received | None]) -> Received | None:

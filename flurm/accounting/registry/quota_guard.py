@@ -35,7 +35,7 @@ def check_quotas_kept(before: Registry, after: Registry) -> None:
 def _find_quotas_left(before: Registry, after: Registry, old: Association, new: Association) -> set[str]:
     """Return the accounts whose quotas a moved account leaves, or a coordinator who falls back to `default`.
 
-    A coordinator could join the account again and so have both. Other members need somebody else for that.
+    A coordinator could join the account again and use both accounts. Other members cannot add themselves.
     """
     if not new.deleted:
         return _accounts_with_quota(before, old) - _accounts_with_quota(after, new)

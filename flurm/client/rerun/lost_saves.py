@@ -71,7 +71,7 @@ class NamedSave(NamedTuple):
 
 
 class WrittenFiles:
-    """What a job has written, by paths relative to its directory."""
+    """The files that a job has written, by paths relative to its directory."""
 
     def __init__(self, entries: Iterable[Entry], outputs: Iterable[str] = ()) -> None:
         """Take the entries of a listing without the job's snapshot and inputs, and the files with its output."""

@@ -431,7 +431,7 @@ class Cluster(Record, frozen=True):
     rollout: Rollout | None = None
     """The latest upgrade of all hosts with a package (`flurm.core.nodes.rollout`)."""
     leftovers: Map[str, str] = Map()
-    """What ended jobs have left in each node's /dev/shm. Empty before machine version 10."""
+    """A description of the files that ended jobs left in each node's /dev/shm. Empty before machine version 10."""
     directory: UserDirectory | None = None
     """The users of a joined cluster by name (`flurm.core.users`), or None if users are only uids."""
 

@@ -29,4 +29,4 @@ class CopyCount(Record, frozen=True):
     single: int = 0
     reason: str = ""
     job_ids: tuple[int, ...] = ()
-    """Those jobs, as far as a report has room for them."""
+    """The IDs of the jobs with one copy, as far as a report has room for them."""

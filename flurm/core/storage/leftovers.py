@@ -1,4 +1,4 @@
-"""What ended jobs have left in the nodes' /dev/shm, for `flurm status`."""
+"""The files that ended jobs have left in the nodes' /dev/shm, for `flurm status`."""
 
 from immutables import Map
 

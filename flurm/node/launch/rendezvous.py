@@ -12,7 +12,7 @@ def with_rendezvous(environment: dict[str, str], run: RunOptions, node_id: int) 
     if (place := run.get("rendezvous")) is None:
         return own
     values = {"MASTER_ADDR": place["address"], "MASTER_PORT": str(place["port"])}
-    # On one node, torchrun picks a free port by itself. In the batch script, it would wait for the other nodes in vain.
+    # On one node, torchrun picks a free port by itself. In the batch script, it would wait for nodes that never join.
     if "step_nodes" in place:
         values |= {
             "PET_NNODES": str(place["step_nodes"]),

@@ -30,7 +30,7 @@ MAX_REPORT_BYTES = 1 << 20
 
 @dataclass
 class StopFacts:
-    """What has happened since a run was asked to stop. Times are those of the wall clock."""
+    """The events since a run was asked to stop. Times are those of the wall clock."""
 
     asked_s: float
     has_catcher: bool = False

@@ -1,4 +1,4 @@
-"""What each process of a step is for, which decides when a stop reaches it. Pure code.
+"""The role of each process of a step, which decides when a stop reaches it. Pure code.
 
 The *program* is the first process on each branch of the tree that is no wrapper:
 

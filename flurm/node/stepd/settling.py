@@ -1,4 +1,4 @@
-"""What a stepd does for a job's directory before it reports the end of its step.
+"""The sync of a job's directory and the verdict on its last save, before a stepd reports the end of its step.
 
 The guarantee is that a job is COMPLETED only once its files, its output and the node's records of both are on disk. If
 the power fails first, the spool has no result, so the run counts as lost. A child process syncs the files as the user.
@@ -48,7 +48,7 @@ class Settled(TypedDict, total=False):
 
     error: str
     notice: str
-    """What the run has saved, for its output."""
+    """The line for the job's output that says whether the run has saved."""
 
 
 def find_directory(plan: StepPlan) -> Path | None:

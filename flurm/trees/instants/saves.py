@@ -27,7 +27,7 @@ MAX_TRACE_BYTES_PER_S = 1 << 20
 
 
 class Phase(enum.Enum):
-    """What the programs are doing to the directory."""
+    """The state of the writes to a directory."""
 
     QUIET = "Nothing but logs and databases has been written for `quiet_s`."
     SETTLING = "Nothing else has been written for `gap_s`."

@@ -32,7 +32,7 @@ _ZIP_HEADER = b"PK\3\4"
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True):
-    """What a watcher has seen of the last write to a file. Times are those of the wall clock."""
+    """The last write to a file, as its watcher has seen it. Times are those of the wall clock."""
 
     since_s: float
     closed_s: float | None
@@ -42,7 +42,7 @@ class Write(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Evidence(msgspec.Struct, frozen=True):
-    """What a watcher has seen of a run's last saves. Without one, the files alone have to tell."""
+    """A watcher's record of a run's last saves. Without a watcher, the verdict uses only the files."""
 
     writes: dict[str, Write] = {}
     logs: list[str] = []

@@ -1,4 +1,4 @@
-"""What users see when their runs are stopped, cut short or completed, on joined machines with default settings."""
+"""The output and files of runs that are stopped, cut short or completed, on joined machines with default settings."""
 
 import pytest
 

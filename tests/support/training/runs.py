@@ -53,7 +53,7 @@ def newest_step(run: list[Report], *events: str, before_s: float = float("inf"))
 
 @dataclass
 class Outcome:
-    """What a case's user has seen."""
+    """The output and final state of a case."""
 
     output: str = ""
     """The output of all runs."""

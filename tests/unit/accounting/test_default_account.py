@@ -141,7 +141,7 @@ def test_coordinator_takes_nobody_out_of_default_and_can_remove_whom_she_added(l
     assert accounts_of_bob(lab) == ["default*"]
 
 
-@pytest.mark.parametrize("remover", [BOB, ALICE], ids=["himself", "another coordinator"])
+@pytest.mark.parametrize("remover", [BOB, ALICE], ids=["the same coordinator", "another coordinator"])
 @pytest.mark.parametrize(
     ("account", "msg_type", "record"),
     [

@@ -1,4 +1,4 @@
-"""What a person gets of a job whose last save is cut, and of its absolute links."""
+"""Downloads from a job whose last save is cut, or that has absolute links."""
 
 import pytest
 

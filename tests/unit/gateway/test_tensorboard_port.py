@@ -1,4 +1,4 @@
-"""Who can read what is behind the port of `flurm tensorboard`. A small server stands in for TensorBoard."""
+"""Access to the port of `flurm tensorboard`. A small server stands in for TensorBoard."""
 
 import asyncio
 import http.client

@@ -1,4 +1,4 @@
-"""Who learns what ended jobs have left in a node's /dev/shm."""
+"""Access to the report of the files that ended jobs have left in a node's /dev/shm."""
 
 import dataclasses
 

@@ -1,4 +1,4 @@
-"""What a node reports about the files that ended jobs have left in /dev/shm."""
+"""A node's report of the files that ended jobs have left in /dev/shm."""
 
 import json
 import os

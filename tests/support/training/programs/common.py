@@ -1,4 +1,4 @@
-"""What the training programs share: their options, their data, their pace and the lines that they print."""
+"""The options, data, pace and progress lines that the training programs share."""
 
 import argparse
 import collections
